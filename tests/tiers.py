@@ -9,7 +9,7 @@ from pkgutil import resolve_name
 
 import pytest
 
-from brokerdemo.pytest_plugin.hooks import ScenarioItem
+from brokerdemo.pytest_plugin.scenario_items import ScenarioItem
 from brokerdemo.version import version
 
 PROCESS_FIXTURES = {"brokers", "session_brokers", "zookeeper", "starts_processes"}

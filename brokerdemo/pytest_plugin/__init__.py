@@ -1,1 +1,1 @@
-"""The pytest plugin. Its entry point is plugin.py, which loads fixtures.py and explore_marker.py."""
+"""The pytest plugin. Its entry point is plugin.py, which loads the modules with the hooks and the fixtures."""

@@ -19,7 +19,7 @@ from brokerdemo.common.durations import parse_ms
 from brokerdemo.common.errors import ClusterError
 from brokerdemo.common.visible_text import visible_lines
 from brokerdemo.pytest_plugin import summary
-from brokerdemo.pytest_plugin.plugin import external_options
+from brokerdemo.pytest_plugin.session import external_options
 from brokerdemo.testing.certify.certification import certify_on
 from brokerdemo.testing.certify.deployment import FIRST
 from brokerdemo.testing.certify.options import for_service
@@ -35,7 +35,7 @@ from brokerdemo.testing.judge.identifiers import Message
 from brokerdemo.testing.judge.verdict import Verdict
 
 _DEFAULTS = {"n": 3, "like_kafka": True, "topics": {}}
-Records = str | Sequence[str] | os.PathLike[str]
+type Records = str | Sequence[str] | os.PathLike[str]
 
 
 class Certify:

@@ -8,7 +8,7 @@ from contextlib import ExitStack, suppress
 from dataclasses import replace
 from functools import partial
 from types import EllipsisType
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 import pytest
 
@@ -18,13 +18,19 @@ from brokerdemo.common.errors import ClusterError
 from brokerdemo.common.visible_text import visible_lines
 from brokerdemo.pytest_plugin import summary
 from brokerdemo.pytest_plugin.environment import stable_home
-
-if TYPE_CHECKING:
-    from brokerdemo.cluster.external.commands import ExternalOptions
-    from brokerdemo.pytest_plugin.external_lifecycle import ExternalLifecycle
-    from brokerdemo.pytest_plugin.lifecycle import Lifecycle
-    from brokerdemo.testing.harness.control.cluster_spec import ClusterSpec
-    from brokerdemo.testing.harness.fixtures.synchronous_cluster import Brokers
+lazy from brokerdemo.cluster.external import drill_report
+lazy from brokerdemo.cluster.external.commands import ExternalOptions
+lazy from brokerdemo.cluster.external.requirements import APPLIED_OPTIONS, IGNORED_OPTIONS
+lazy from brokerdemo.cluster.external.supervisor import DrillInterrupted, Needs
+lazy from brokerdemo.cluster.processes import launcher
+lazy from brokerdemo.common.plurals import some
+lazy from brokerdemo.pytest_plugin.external_lifecycle import ExternalLifecycle
+lazy from brokerdemo.pytest_plugin.lifecycle import Lifecycle
+lazy from brokerdemo.testing.harness.control.asyncio_bridge import AnyLoopCluster
+lazy from brokerdemo.testing.harness.control.cluster_arguments import check_names, describe, options_of
+lazy from brokerdemo.testing.harness.control.cluster_spec import ClusterSpec, open_cluster
+lazy from brokerdemo.testing.harness.fixtures.synchronous_cluster import Brokers
+lazy from brokerdemo.testing.harness.observation.waiting import run_in_real_time
 
 
 class Clusters:
@@ -60,8 +66,6 @@ class Clusters:
         That fixture's cluster keeps its records between tests, so the tests that expect empty topics do not share it.
         They must if it has a fixed port, on which no second cluster could listen.
         """
-        from brokerdemo.testing.harness.control.cluster_arguments import options_of
-
         has_fixed_port = any(options_of(shape).ports_at(0).values())
         if has_fixed_port or not self.is_session_shape(shape) or not shape.get("isolate", self._isolate):
             return self.get(**shape)
@@ -121,12 +125,6 @@ class Clusters:
         Returns:
             The cluster, and an `ExitStack` that stops it when closed.
         """
-        from brokerdemo.cluster.processes import launcher
-        from brokerdemo.pytest_plugin.lifecycle import Lifecycle
-        from brokerdemo.testing.harness.control.cluster_arguments import check_names, options_of
-        from brokerdemo.testing.harness.control.cluster_spec import ClusterSpec
-        from brokerdemo.testing.harness.observation.waiting import run_in_real_time
-
         # The pid makes the name unique; the xdist worker name makes logs easier to attribute.
         worker = os.environ.get("PYTEST_XDIST_WORKER", "main")
         name = f"pytest-{worker}-{os.getpid()}-{next(self._numbers)}"
@@ -204,10 +202,6 @@ class Clusters:
 
 
 def _open(stack: ExitStack, spec: ClusterSpec, **arguments: Any) -> Brokers:
-    from brokerdemo.testing.harness.control.asyncio_bridge import AnyLoopCluster
-    from brokerdemo.testing.harness.control.cluster_spec import open_cluster
-    from brokerdemo.testing.harness.fixtures.synchronous_cluster import Brokers
-
     aio = stack.enter_context(open_cluster(spec, AnyLoopCluster, rng=random.Random(spec.options.seed), **arguments))
     return Brokers(spec.options.name, aio=aio)
 
@@ -238,9 +232,6 @@ class ExternalClusters(Clusters):
         self._cluster: ExternalLifecycle | None = None
 
     def get(self, **shape: Any) -> Lifecycle:
-        from brokerdemo.cluster.external.requirements import APPLIED_OPTIONS, IGNORED_OPTIONS
-        from brokerdemo.testing.harness.control.cluster_arguments import describe
-
         unapplied = {name: value for name, value in shape.items() if name not in APPLIED_OPTIONS}
         if needed := {name: value for name, value in unapplied.items() if name not in IGNORED_OPTIONS}:
             pytest.skip(f"this test needs {describe(needed)}, which cannot be applied to an external cluster")
@@ -262,8 +253,6 @@ class ExternalClusters(Clusters):
         return self._cluster
 
     def _warn_of_others(self, topics: list[str], groups: list[str]) -> None:
-        from brokerdemo.common.plurals import some
-
         if others := [f"{kind} ({some(names)})" for kind, names in (("topics", topics), ("groups", groups)) if names]:
             self._warn(
                 f"the external cluster has other {' and '.join(others)}\n"
@@ -275,12 +264,6 @@ class ExternalClusters(Clusters):
         return self.get(**shape)
 
     def _supervise(self, seed: int, *, is_dedicated: bool) -> ExternalLifecycle:
-        from brokerdemo.cluster.external import drill_report
-        from brokerdemo.cluster.external.supervisor import Needs
-        from brokerdemo.common.plurals import some
-        from brokerdemo.pytest_plugin.external_lifecycle import ExternalLifecycle
-        from brokerdemo.testing.harness.control.cluster_spec import ClusterSpec
-
         def report(drill: drill_report.DrillReport) -> None:
             if drill["stops"]:
                 summary.add(self._config, "\n".join(drill_report.lines([drill])))
@@ -309,8 +292,6 @@ class ExternalClusters(Clusters):
 
     def close(self) -> None:
         """Restore the cluster to its original state. Fail the last test's teardown if that is not possible."""
-        from brokerdemo.cluster.external.supervisor import DrillInterrupted
-
         if self._cluster is not None:
             self._cluster.stop_services()
             with suppress(ClusterError):  # the supervisor has ended, which is reported below

@@ -1,11 +1,13 @@
-"""The faults of the `explore` marker: which points a test can have, and how one is carried out beside its body."""
+"""One run under the `explore` marker: which points a test can have, and how one is carried out beside its body."""
 
 import re
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
-from dataclasses import replace
+from dataclasses import dataclass, field, replace
+
+import pytest
 
 from brokerdemo.cluster import state_dir
 from brokerdemo.common.durations import NS_PER_MS, NS_PER_S
@@ -13,25 +15,111 @@ from brokerdemo.kafka.client import real_time as time
 from brokerdemo.kafka.client.client_config import parse_bootstrap
 from brokerdemo.kafka.request_faults import HOLDS, INPUT, Action, Point, Rule
 from brokerdemo.kafka.request_log_entry import LogEntry
-from brokerdemo.pytest_plugin.explored_environment import ProxiedDestination
+from brokerdemo.pytest_plugin.explored_environment import ProxiedDestination, explored_environment
 from brokerdemo.testing.explore.destination import DESTINATION
 from brokerdemo.testing.explore.open_transactions import is_time_to_abort, left_open
 from brokerdemo.testing.explore.points import destination_points, points_of
 from brokerdemo.testing.harness.clients.request_log_tail import RequestLogTail
+from brokerdemo.testing.harness.clients.watch import Seen
 from brokerdemo.testing.harness.control.selected_request import RequestFault
 from brokerdemo.testing.harness.fixtures.synchronous_cluster import Brokers
 from brokerdemo.testing.harness.observation.waiting import run_in_real_time
 from brokerdemo.testing.harness.programs.program import STOPPED
 from brokerdemo.testing.harness.programs.service import Service, forget_dead_clients
 from brokerdemo.testing.judge.history import ProgramHistory
+from brokerdemo.testing.judge.identifiers import Decode, IdOf
 
 POLL_S = 0.02
 WITHIN_NS = 15 * NS_PER_S
 """The default of `brokerdemo explore --within`, for which the marker has no argument."""
 _ENDS_SERVICE = (Action.KILL_CLIENT, Action.STOP_CLIENT)
 
-_Fault = RequestFault | ProxiedDestination
+type _Fault = RequestFault | ProxiedDestination
 """An armed fault. Both kinds tell whether they have `struck`, and can `release` what they hold."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Options:
+    """The arguments of the `explore` marker."""
+
+    client: str = ""
+    """Inject faults only into requests with this client id."""
+    at: Iterable[str] | str = ()
+    """Try only these fault points, such as `"Produce#1:after:drop"`.
+
+    Kafka errors at which a program may exit, and outages such as `kill_broker=10s`, are tried only if they are named
+    here. Under `like_kafka=True` or `--brokers-like-kafka`, every death of a broker is such an outage, so the test's
+    own timeouts must allow for 10 s. The marker cannot start a second instance.
+    """
+    accept: Iterable[str] | str = ()
+    """The findings to tolerate, such as `"at-risk"`, and the fault points at which any failure is tolerated."""
+    first: bool = False
+    """Stop at the first failure."""
+    strict: bool = False
+    """Count a failure without reproducing it.
+
+    Otherwise a test whose assertion fails in only one run is not judged, which pytest reports as a failure too.
+    """
+    setup: str = ""
+    """A command that runs in the current directory before the fixtures of each run, with its `$BROKERDEMO_RUN`.
+
+    With or without a setup, the test gets `$BROKERDEMO_RUN` and `$BROKERDEMO_PORT`.
+    """
+    destination: str = ""
+    """The `HOST:PORT` of a server that also gets faults. A service reaches it at `$BROKERDEMO_DESTINATION`.
+
+    Its requests are counted from the start of the test.
+    """
+    proxy_host: str = "127.0.0.1"
+    """The address of the destination's proxy. Whoever can reach it can reach the destination."""
+    reads: Iterable[str] | str = ()
+    """The input topic of a service. With `reads` or `writes`, the body of each run is also judged as by `watch`."""
+    writes: Iterable[str] | str = ()
+    """The topics that must each have an output for every input."""
+    id_of: Iterable[str] | str | IdOf = ()
+    """The id of a record, as `watch` takes it."""
+    decode: str | Decode = ""
+    """Turns the value of each input and output into text, or into data that is treated as JSON."""
+    once: bool = False
+    """Fail if an output is written twice."""
+
+
+@dataclass(slots=True)
+class Run:
+    """One run of an explored test, at a `point` or without faults."""
+
+    point: Point | None
+    options: Options
+    history: ProgramHistory
+    destination: ProxiedDestination | None = None
+    environment: ExitStack = field(default_factory=ExitStack)
+    reports: list[pytest.TestReport] = field(default_factory=list)
+    has_service: bool = False
+    watches: list[Seen] = field(default_factory=list)
+    """The results of the watches that have ended in the test."""
+    crashes: list[str] = field(default_factory=list)
+    has_completed_body: bool = False
+    marker_watch: Seen | None = None
+    """The watch that the arguments of the marker describe, if any."""
+    failed_watch: Seen | None = None
+    """The watch that has failed the test, if any."""
+    failed_subtests: list[pytest.TestReport] = field(default_factory=list)
+    is_in_body: bool = False
+    """True while the test function runs. Any report made during that time belongs to a subtest."""
+
+    @property
+    def failure(self) -> pytest.TestReport | None:
+        return next((report for report in (*self.failed_subtests, *self.reports) if report.failed), None)
+
+    @property
+    def seconds(self) -> float:
+        return sum(report.duration for report in self.reports)
+
+    def set_up(self) -> None:
+        """Give this run its variables, its setup and its destination."""
+        options = self.options
+        environment = explored_environment(options.setup, options.destination, self.point, options.proxy_host)
+        self.destination = self.environment.enter_context(environment)
 
 
 def default_points(

@@ -15,8 +15,8 @@ from typing import Any
 from brokerdemo.common.syntax_trees import Definition, definition_of
 
 _METHOD = "getfixturevalue"
-_ANY = object()
-_Path = tuple[object, ...]
+_ANY = sentinel("_ANY")
+type _Path = tuple[object, ...]
 """The fields and indexes that select a part of a value: `cases[0].service` has the path `(0, "service")` in `cases`."""
 
 

@@ -11,34 +11,27 @@
   test gets a new cluster. With `isolate=False` the cluster is only healed.
 
 Pytest loads this module wherever brokerdemo is installed, so it imports the harness only when a test uses a
-fixture. The `Brokers` class is in `brokerdemo.testing.harness.fixtures.synchronous_cluster`.
+fixture. Some annotations are quoted for that reason: reading a fixture's signature would evaluate them.
+The `Brokers` class is in `brokerdemo.testing.harness.fixtures.synchronous_cluster`.
 """
-
-from __future__ import annotations  # pytest before 8.4.2 evaluates the annotations of fixtures
 
 from collections.abc import Callable, Generator, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 from functools import cache, partial
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 import pytest
 
-from brokerdemo.common.errors import ClusterError, Code
-from brokerdemo.common.signatures import signature_of
 from brokerdemo.common.visible_text import visible_lines
-from brokerdemo.pytest_plugin import summary
+from brokerdemo.pytest_plugin import on_demand, summary
+from brokerdemo.pytest_plugin.brokers_marker import cluster_of, members_of, naming_the_marker, shape_of, wrong_name
 from brokerdemo.pytest_plugin.clusters import Clusters, ExternalClusters
 from brokerdemo.pytest_plugin.environment import monkey_patcher, require_sockets, require_trio, stable_home
-from brokerdemo.pytest_plugin.plugin import IN_USE, ZOOKEEPER_IN_USE, external_options, suite_choices
 from brokerdemo.pytest_plugin.requested_by_name import depends_on, is_of_plugin, may_request
+from brokerdemo.pytest_plugin.session import IN_USE, ZOOKEEPER_IN_USE, external_options, suite_choices
 from brokerdemo.testing.harness.zookeeper.fixture import ZooKeeper, zookeeper_ensemble, zookeeper_server
 
-if TYPE_CHECKING:
-    from brokerdemo.pytest_plugin.certify_fixture import Certify
-    from brokerdemo.pytest_plugin.lifecycle import Lifecycle
-    from brokerdemo.testing.harness.fixtures.synchronous_cluster import Brokers
-
-_HEALED = pytest.StashKey["Lifecycle"]()
+_HEALED: pytest.StashKey[on_demand.Lifecycle] = pytest.StashKey()
 """The cluster of `session_brokers`, if `_session_brokers_healed` cleans it up after this test."""
 _SESSION_ZOOKEEPER = pytest.StashKey[ZooKeeper]()
 
@@ -46,7 +39,7 @@ _SESSION_ZOOKEEPER = pytest.StashKey[ZooKeeper]()
 @pytest.fixture
 def brokers(
     request: pytest.FixtureRequest, _broker_clusters: Clusters, brokers_arguments: Mapping[str, Any]
-) -> Iterator[Brokers]:
+) -> "Iterator[on_demand.Brokers]":  # noqa: UP037
     """A running, healthy cluster, as a `Brokers` object.
 
     Configure it with `@pytest.mark.brokers(...)`. Tests with the same marker arguments share a cluster.
@@ -58,10 +51,10 @@ def brokers(
     Tests with `isolate=False` share a cluster that isolated tests do not use. With `--brokers-bootstrap`, all tests use
     that one external cluster.
     """
-    shape = _shape_of(request.node.get_closest_marker("brokers"), brokers_arguments)
+    shape = shape_of(request.node.get_closest_marker("brokers"), brokers_arguments)
     if uses_session := may_request(request, "session_brokers"):
         request.getfixturevalue("session_brokers")
-    cluster = request.node.stash[IN_USE] = _cluster_of(shape, _broker_clusters, uses_session=uses_session)
+    cluster = request.node.stash[IN_USE] = cluster_of(shape, _broker_clusters, uses_session=uses_session)
     if cluster is request.node.stash.get(_HEALED, None):
         yield cluster.brokers
         return
@@ -87,7 +80,7 @@ def brokers_arguments() -> Mapping[str, Any]:
 @pytest.fixture(scope="session")
 def session_brokers(
     request: pytest.FixtureRequest, _broker_clusters: Clusters, brokers_arguments: Mapping[str, Any]
-) -> Iterator[Brokers]:
+) -> "Iterator[on_demand.Brokers]":  # noqa: UP037
     """A `Brokers` object for session-scoped fixtures, such as a service that is slow to start.
 
     The cluster is healed after each test that depends on this fixture. Topics and consumer groups that existed before
@@ -102,8 +95,8 @@ def session_brokers(
     plugin looks for the name in the test's source, so it misses a name that a function or a global variable provides.
     Such a test fails until you add `session_brokers` to its arguments.
     """
-    _broker_clusters.session_shape = _shape_of(None, brokers_arguments)
-    cluster = _cluster_of(_broker_clusters.session_shape, _broker_clusters, uses_session=True)
+    _broker_clusters.session_shape = shape_of(None, brokers_arguments)
+    cluster = cluster_of(_broker_clusters.session_shape, _broker_clusters, uses_session=True)
     cluster.keep()
     request.session.stash[IN_USE] = cluster
     with stable_home():
@@ -119,8 +112,8 @@ def _session_brokers_healed(request: pytest.FixtureRequest) -> Iterator[None]:
     clusters = request.getfixturevalue("_broker_clusters")
     request.node.stash[_HEALED] = cluster
     if isinstance(clusters, ExternalClusters):  # the test's marker applies to the same cluster
-        _cluster_of(
-            _shape_of(request.node.get_closest_marker("brokers"), clusters.session_shape), clusters, uses_session=True
+        cluster_of(
+            shape_of(request.node.get_closest_marker("brokers"), clusters.session_shape), clusters, uses_session=True
         )
     for _ in _one_test(cluster, clusters):
         yield
@@ -169,60 +162,7 @@ def _broker_clusters(request: pytest.FixtureRequest) -> Iterator[Clusters]:
         clusters.close()
 
 
-def _shape_of(marker: pytest.Mark | None, defaults: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the arguments of a test's marker, with their defaults. Fail the test if the marker has unknown ones."""
-    if marker and marker.args:
-        pytest.fail(f"@pytest.mark.brokers takes named arguments: brokers(n={marker.args[0]!r})", pytrace=False)
-    shape: dict[str, Any] = {}
-    for given in (defaults, marker.kwargs if marker else {}):
-        if mistake := _wrong_name(given):
-            pytest.fail(mistake, pytrace=False)
-        shape |= {"n" if name == "brokers" else name: value for name, value in given.items()}
-    try:
-        dict(shape.get("settings") or {})
-    except TypeError, ValueError:
-        mistake = "@pytest.mark.brokers(settings=...): give names and values, as in {'min.insync.replicas': '2'}"
-        raise pytest.fail.Exception(mistake, pytrace=False) from None
-    return shape
-
-
-def _wrong_name(arguments: Mapping[str, Any]) -> str:
-    """Return a message if the marker does not take arguments with these names, and otherwise an empty string."""
-    from brokerdemo.testing.harness.control.cluster_arguments import check_names
-
-    _self, *own, _more = signature_of(Clusters.start).parameters
-    try:
-        check_names(arguments, others=own)
-    except ValueError as error:
-        return f"@pytest.mark.brokers {error}"
-    return "@pytest.mark.brokers takes either n or brokers" if arguments.keys() >= {"n", "brokers"} else ""
-
-
-@contextmanager
-def _naming_the_marker(shape: Mapping[str, Any]) -> Iterator[None]:
-    """Turn an error in the start of a cluster into a failure of the test that names the marker's arguments."""
-    from brokerdemo.testing.harness.control.cluster_arguments import InvalidArguments, describe
-
-    try:
-        yield
-    except InvalidArguments as error:
-        raise pytest.fail.Exception(f"@pytest.mark.brokers({error.named}): {error.reason}", pytrace=False) from None
-    except (ClusterError, TypeError, ValueError) as error:
-        # Neither the machine nor the state of an external cluster is the fault of the marker.
-        is_unrelated = isinstance(error, ClusterError) and error.code in (Code.ENVIRONMENT, Code.SCENARIO_BROKEN)
-        message = str(error) if is_unrelated else f"@pytest.mark.brokers({describe(shape)}): {error}"
-        raise pytest.fail.Exception(message, pytrace=False) from None
-
-
-def _cluster_of(shape: Mapping[str, Any], clusters: Clusters, *, uses_session: bool) -> Lifecycle:
-    """Return the cluster that has these marker arguments. Fail the test with a short message if they are invalid."""
-    require_trio()
-    require_sockets(unix=True)
-    with stable_home(), _naming_the_marker(shape):
-        return clusters.for_session(**shape) if uses_session else clusters.get(**shape)
-
-
-def _one_test(cluster: Lifecycle, clusters: Clusters) -> Iterator[Brokers]:
+def _one_test(cluster: on_demand.Lifecycle, clusters: Clusters) -> Iterator[on_demand.Brokers]:
     """Yield the cluster to one test, and undo the test's changes afterwards."""
     require_sockets(unix=True)
     with stable_home():
@@ -241,32 +181,31 @@ def _one_test(cluster: Lifecycle, clusters: Clusters) -> Iterator[Brokers]:
 @pytest.fixture
 def certify(
     request: pytest.FixtureRequest, _broker_clusters: Clusters, tmp_path_factory: pytest.TempPathFactory
-) -> Certify:
+) -> "on_demand.Certify":  # noqa: UP037
     """A `Certify` object, which takes a service through faults and counts its outputs.
 
     Call it as `certify("shop --bootstrap {bootstrap}", reads="orders", writes="invoices")`.
     """
     with suppress(pytest.FixtureLookupError):  # a plugin that was loaded before ours keeps its fixture of this name
-        return cast("Certify", request.getfixturevalue("certify"))
+        return cast("on_demand.Certify", request.getfixturevalue("certify"))
     require_trio()
     require_sockets(unix=True)
-    from brokerdemo.pytest_plugin.certify_fixture import Certify
 
     @contextmanager
-    def new_cluster(shape: Mapping[str, Any]) -> Iterator[Brokers]:
+    def new_cluster(shape: Mapping[str, Any]) -> Iterator[on_demand.Brokers]:
         with stable_home(), ExitStack() as stack:
             if not isinstance(_broker_clusters, ExternalClusters):
-                with _naming_the_marker(shape):
+                with naming_the_marker(shape):
                     cluster, running = _broker_clusters.start(**shape)
                 stack.enter_context(running)
-            elif not (cluster := _cluster_of(shape, _broker_clusters, uses_session=False)).is_in_test:
+            elif not (cluster := cluster_of(shape, _broker_clusters, uses_session=False)).is_in_test:
                 test = _one_test(cluster, _broker_clusters)  # unless the test's `brokers` does that
                 next(test)
                 stack.callback(next, test, None)
             yield cluster.brokers
 
-    return Certify(
-        request.node, _shape_of(request.node.get_closest_marker("brokers"), {}), new_cluster, tmp_path_factory
+    return on_demand.Certify(
+        request.node, shape_of(request.node.get_closest_marker("brokers"), {}), new_cluster, tmp_path_factory
     )
 
 
@@ -301,22 +240,12 @@ def zookeeper(request: pytest.FixtureRequest, _zookeeper_server: ZooKeeper) -> I
         require_sockets(unix=False)  # a suite may allow only the host of its own ensemble
     marker = request.node.get_closest_marker("brokers")
     if not service.external and marker and {"coordination", "observers"} & marker.kwargs.keys():
-        service = request.getfixturevalue("_zookeeper_ensembles")(*_members_of(_shape_of(marker, {})))
-    elif marker and (mistake := _wrong_name(marker.kwargs)):
+        service = request.getfixturevalue("_zookeeper_ensembles")(*members_of(shape_of(marker, {})))
+    elif marker and (mistake := wrong_name(marker.kwargs)):
         summary.warn_now(request.config, mistake)  # perhaps a misspelt `coordination`; the test may not need it
     with service.for_test(partial(summary.warn_of_test, request.node)) as own:
         request.node.stash[ZOOKEEPER_IN_USE] = own
         yield own
-
-
-def _members_of(shape: Mapping[str, Any]) -> tuple[int, int]:
-    """Return the numbers of voters and observers that marker arguments ask for."""
-    require_trio()
-    from brokerdemo.testing.harness.control.cluster_arguments import options_of
-
-    with _naming_the_marker(shape):
-        options = options_of({name: shape[name] for name in ("coordination", "observers") if name in shape})
-    return options.coordination, options.observers
 
 
 @pytest.fixture(scope="session")
@@ -331,7 +260,7 @@ def session_zookeeper(request: pytest.FixtureRequest, brokers_arguments: Mapping
         if not given:
             require_sockets(unix=False)
         if not given and {"coordination", "observers"} & brokers_arguments.keys():
-            service = stack.enter_context(zookeeper_ensemble(*_members_of(brokers_arguments)))
+            service = stack.enter_context(zookeeper_ensemble(*members_of(brokers_arguments)))
         else:
             service = ZooKeeper(hosts=given, external=True) if given else stack.enter_context(zookeeper_server())
             service = service if monkey_patcher() else stack.enter_context(service.behind_proxy())

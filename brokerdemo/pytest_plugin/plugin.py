@@ -4,23 +4,18 @@ Pytest loads the plugin wherever brokerdemo is installed. This module must there
 the plugin's modules imports trio, kazoo or the harness until a fixture or a scenario is used.
 """
 
-import inspect
 import os
-from typing import TYPE_CHECKING
 
 import pytest
 
-if TYPE_CHECKING:
-    from brokerdemo.cluster.external.commands import ExternalOptions
-    from brokerdemo.pytest_plugin.lifecycle import Lifecycle
-    from brokerdemo.testing.harness.zookeeper.fixture import ZooKeeper
+from brokerdemo.pytest_plugin.session import COMMANDS
 
 
 def _why_unsupported() -> str:
     if os.name != "posix":
         return "brokerdemo needs Linux or macOS\n  try: run the tests in WSL or in a container"
-    if not hasattr(pytest, "StashKey") or "wrapper" not in inspect.signature(pytest.hookimpl).parameters:
-        return "brokerdemo's fixtures need a newer pytest and pluggy\n  try: pip install -U pytest pluggy"
+    if getattr(pytest, "version_tuple", (0,)) < (9,):
+        return "brokerdemo's fixtures need pytest 9 or newer\n  try: pip install -U pytest"
     return ""
 
 
@@ -30,20 +25,11 @@ if UNSUPPORTED:
     pytest_plugins = ["brokerdemo.pytest_plugin.unsupported"]
 else:
     pytest_plugins = [f"brokerdemo.pytest_plugin.{name}" for name in ("summary", "hooks", "fixtures", "explore_marker")]
-    IN_USE: pytest.StashKey[Lifecycle] = pytest.StashKey()
-    """The cluster of a test, and in the session's stash that of `session_brokers`."""
-    ZOOKEEPER_IN_USE: pytest.StashKey[ZooKeeper] = pytest.StashKey()
-    """The coordination service of a test."""
-    CRASHES = pytest.StashKey[list[str]]()
-    """A description of each crash of a service in the body of a test."""
-    VARIANT = pytest.StashKey[str]()
-    """A suffix for the report directory, which distinguishes the runs of a test under the `explore` marker."""
 
 _MARKER = (
     "brokers(n=5, topics={'demo': (6, 3)}, coordination=1, settings={}, isolate=True, ...): configure the `brokers` "
     "and `zookeeper` fixtures, also with options of `brokerdemo up` such as like_kafka, session_timeout or racks"
 )
-_COMMANDS = ("kill", "stop", "restart", "pause", "resume")
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -107,7 +93,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
             metavar="HOST:PORT,...",
             help=f"Run {what} on this external Kafka cluster instead of starting one",
         )
-        for verb in _COMMANDS:
+        for verb in COMMANDS:
             group.addoption(
                 f"--{prefix}-{verb}",
                 default="",
@@ -118,24 +104,3 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", _MARKER)
-
-
-def suite_choices(config: pytest.Config) -> dict[str, bool]:
-    """Return the arguments that the suite has chosen for all `brokers` markers and scenarios."""
-    chosen = config.getoption("--brokers-like-kafka") or config.getini("brokers_like_kafka")
-    return {"like_kafka": chosen} if isinstance(chosen, bool) else {}  # pytest 7 returns [] for a missing value
-
-
-def external_options(config: pytest.Config, prefix: str) -> ExternalOptions | None:
-    """Return the external cluster given by the `--brokers-*` or `--scenario-*` options, or None if there is none."""
-    if not (bootstrap := config.getoption(f"--{prefix}-bootstrap")):
-        return None
-    from brokerdemo.cluster.external.commands import ExternalOptions
-    from brokerdemo.common.errors import ClusterError
-
-    commands = {verb: config.getoption(f"--{prefix}-{verb}") for verb in _COMMANDS}
-    client_config, shared = config.getoption("--brokers-client-config"), config.getoption("--brokers-shared")
-    try:
-        return ExternalOptions(bootstrap=bootstrap, client_config=client_config, shared=shared, **commands)
-    except ClusterError as error:
-        raise pytest.UsageError(str(error)) from None

@@ -56,11 +56,10 @@ def _ours_among(test: pytest.Item, pending: list[str], parameters: Mapping[str, 
 def _definitions(test: pytest.Item, name: str) -> Iterator[Any]:
     """Yield the definition of a fixture that the test sees, and those that it extends. Pytest has no API for that."""
     manager: Any = getattr(test.session, "_fixturemanager", None)
-    node = test if pytest.version_tuple[:2] >= (8, 1) else test.nodeid
     # Only the test's own table shows that `parametrize` has replaced a fixture.
     visible = getattr(getattr(test, "_fixtureinfo", None), "name2fixturedefs", {}).get(name)
     if not visible and manager:
-        visible = manager.getfixturedefs(name, node)
+        visible = manager.getfixturedefs(name, test)
     for fixture in reversed(visible or ()):
         yield fixture
         if _is_ours(fixture) or name not in {*fixture.argnames, *requested_names(fixture.func, {})}:

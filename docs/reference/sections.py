@@ -256,7 +256,7 @@ def marker_brokers() -> Iterator[str]:
 
 
 def marker_explore() -> Iterator[str]:
-    options = read_class(resolve_name("brokerdemo.pytest_plugin.explore_marker:_Options")).fields
+    options = read_class(resolve_name("brokerdemo.pytest_plugin.explored_run:Options")).fields
     rows = [(code(item.name), code(item.type), code(item.default), item.doc or MISSING) for item in options]
     yield table(("argument", "type", "default", "description"), rows)
 

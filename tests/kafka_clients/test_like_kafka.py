@@ -8,7 +8,7 @@ from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, C
 from brokerdemo.kafka.client.client_config import parse_bootstrap
 from brokerdemo.kafka.client.connection import Connections
 from brokerdemo.kafka.errors import ErrorCode
-from brokerdemo.pytest_plugin.plugin import IN_USE
+from brokerdemo.pytest_plugin.session import IN_USE
 
 pytestmark = pytest.mark.brokers(
     n=3,

@@ -1,4 +1,4 @@
-"""pytest before 8.4.2 evaluates the annotations of all fixtures, in every project that has the plugin installed."""
+"""Another plugin may evaluate the annotations of all fixtures, in every project that has ours installed."""
 
 import inspect
 

@@ -57,10 +57,9 @@ def test_a_suite_may_change_home_and_freeze_the_clock(project: Path, monkeypatch
 
 
 # Plugins that imitate what matters of each environment.
-OLD_PLUGGY = """
+OLD_PYTEST = """
 import pytest
-hookimpl = pytest.hookimpl
-pytest.hookimpl = lambda function=None, **options: hookimpl(function, **options)  # no `wrapper` in its signature
+pytest.version_tuple = (8, 4, 2)
 """
 GEVENT = """
 import select, sys, types
@@ -79,8 +78,8 @@ socket.socket.connect = connect
 @pytest.mark.processes
 @pytest.mark.parametrize(
     ("plugin", "advice"),
-    [(OLD_PLUGGY, "pip install -U pytest pluggy"), (GEVENT, "brokerdemo run --"), (PYTEST_SOCKET, "--allow-hosts")],
-    ids=["old pluggy", "gevent", "pytest-socket"],
+    [(OLD_PYTEST, "pip install -U pytest"), (GEVENT, "brokerdemo run --"), (PYTEST_SOCKET, "--allow-hosts")],
+    ids=["old pytest", "gevent", "pytest-socket"],
 )
 def test_only_tests_that_use_a_fixture_fail_and_get_advice(plugin: str, advice: str, project: Path) -> None:
     (project / "pyproject.toml").write_text("")

@@ -230,9 +230,9 @@ def test_the_options_for_an_external_cluster_reach_the_fixture_and_the_scenarios
 
 EXPLORE_CONFTEST = """
 import pytest
-from brokerdemo.pytest_plugin import explore_marker
+from brokerdemo.pytest_plugin import exploration
 
-explore_marker._explore = lambda item, marker: pytest.exit(f"{item.name} is explored")
+exploration._explore = lambda item, marker: pytest.exit(f"{item.name} is explored")
 """
 
 

@@ -1,4 +1,4 @@
-"""The fixtures, the failure report and the `explore` marker work with the oldest pytest that runs on our Python."""
+"""The fixtures, the failure report and the `explore` marker work with the oldest pytest that the plugin accepts."""
 
 import subprocess
 import sys
@@ -53,8 +53,8 @@ def test_an_ordinary_test_follows(zookeeper):
     with zookeeper.on("exists").drop_reply():
         client.retry(client.exists, "/")
     client.stop()
-"""
-SUBTESTS = """
+
+
 @pytest.mark.explore(at=POINT, accept=POINT)
 def test_a_subtest_fails_at_an_accepted_point(brokers, subtests):
     with subtests.test():
@@ -68,31 +68,30 @@ def test_a_subtest_fails_at_the_point(brokers, subtests):
 """
 
 
-@pytest.mark.parametrize(
-    "requirements",
-    ["pytest==7.3.2 pluggy==1.2.0", "pytest==8.0.0 pytest-subtests==0.14.1 attrs", "pytest==9.0.0", ""],
-    ids=["oldest", "8", "9", "installed"],
-)
-def test_the_plugin_works(project: Path, requirements: str) -> None:
+def run_with(project: Path, version: str, tests: str) -> tuple[int, str]:
+    """Run tests with a release of pytest, or with the installed one."""
     packages = project / "packages"
-    if requirements:
-        install = [sys.executable, "-m", "pip", "install", "--no-deps", "--target", packages, *requirements.split()]
+    if version:
+        install = [sys.executable, "-m", "pip", "install", "--no-deps", "--target", packages, f"pytest=={version}"]
         if subprocess.run(install, capture_output=True).returncode:
-            pytest.skip(f"needs a package index that has {requirements}")
-    has_subtests = "pytest==7" not in requirements
+            pytest.skip(f"needs a package index that has pytest {version}")
     (project / "pyproject.toml").write_text("")
-    (project / "test_shop.py").write_text(TESTS + SUBTESTS * has_subtests)
-    plugins = [
-        "-p",
-        "brokerdemo.pytest_plugin.plugin",
-        *["-p", "pytest_subtests.plugin"] * ("subtests" in requirements),
-    ]
-    code, out = run(
-        project, *plugins, "-vv", "-rf", "test_shop.py", PYTHONPATH=str(packages), PYTEST_DISABLE_PLUGIN_AUTOLOAD="1"
-    )
+    (project / "test_shop.py").write_text(tests)
+    arguments = ["-p", "brokerdemo.pytest_plugin.plugin", "-vv", "-rf", "test_shop.py"]
+    code, out = run(project, *arguments, PYTHONPATH=str(packages), PYTEST_DISABLE_PLUGIN_AUTOLOAD="1")
+    assert f"pytest-{version}" in out
+    return code, out
+
+
+@pytest.mark.parametrize("version", ["9.0.0", ""], ids=["oldest", "installed"])
+def test_the_plugin_works(project: Path, version: str) -> None:
+    code, out = run_with(project, version, TESTS)
     assert code == pytest.ExitCode.TESTS_FAILED, out
-    assert requirements.partition(" ")[0].replace("==", "-") in out
-    failures = 1 + has_subtests
-    assert f"{failures} failed, {failures + 1} passed" in out, out
-    assert out.count("\nthe test fails at Produce#1:after:drop") == failures
-    assert out.count("report.html, events and logs:") == failures
+    assert "2 failed, 3 passed" in out, out
+    assert out.count("\nthe test fails at Produce#1:after:drop") == 2
+    assert out.count("report.html, events and logs:") == 2
+
+
+def test_an_older_pytest_fails_only_the_tests_that_use_a_fixture(project: Path) -> None:
+    _, out = run_with(project, "8.0.0", "def test_cluster(brokers): ...\ndef test_other(): ...\n")
+    assert ("1 passed, 1 error" in out, "need pytest 9" in out) == (True, True), out
