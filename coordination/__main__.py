@@ -3,6 +3,7 @@
 import os
 import sys
 from contextlib import suppress
+from importlib import import_module
 lazy import resource
 
 lazy from coordination import closed_pipes
@@ -63,9 +64,8 @@ def main(argv: list[str] | None = None) -> int:
 
 def preload() -> None:
     """Import the server's modules in advance, so that servers forked from this process start within milliseconds."""
-    from coordination.cli import preload
-
-    preload()
+    for module in ("coordination.cli", "coordination.server.main", "webencodings"):
+        import_module(module)
 
 
 if __name__ == "__main__":

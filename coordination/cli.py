@@ -153,13 +153,6 @@ def _with_directories(words: list[str]) -> list[str]:
     return [*words[:at], settings["dataDir"], *logs, *words[at + 1 :]]
 
 
-def preload() -> None:
-    """Import the server's modules in advance, so that servers forked from this process start within milliseconds."""
-    import webencodings  # noqa: F401
-
-    import coordination.server.main  # noqa: F401
-
-
 def main(argv: list[str] | None = None) -> int:
     """Run the command line and return the exit code."""
     words = sys.argv[1:] if argv is None else argv

@@ -26,7 +26,7 @@ _KEPT_BYTE_OUTSIDE_COMMENT = re.compile(r"^(?![ \t]*(#|!|//)).*[\udc80-\udcff]",
 _NOT_UTF8 = "not valid UTF-8; it may be Windows-1252 (ANSI) or Latin-1. Save the file as UTF-8."
 _HAS_NUL = "has a NUL character, so it is binary, UTF-32, or UTF-16 without a byte order mark. Save it as UTF-8."
 
-_Path = str | os.PathLike[str]
+type _Path = str | os.PathLike[str]
 
 
 class TextFileError(ValueError):

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any
 lazy from tempfile import NamedTemporaryFile
 
-lazy from cryptography.hazmat.primitives.serialization import BestAvailableEncryption, Encoding, PrivateFormat
+lazy from cryptography.hazmat.primitives.serialization import BestAvailableEncryption, Encoding, PrivateFormat, pkcs12
 
 from coordination.secret import Secret
 from coordination.text_files import TextFileError, read_bytes, without_bom
@@ -299,14 +299,12 @@ def _key_in_pem(key_store: Path, settings: TlsSettings, where: str) -> Iterator[
 
 def _load_pkcs12(data: bytes, password: Secret | None, where: str, password_key: str) -> Any:
     try:
-        from cryptography.hazmat.primitives.serialization import pkcs12
+        return pkcs12.load_pkcs12(data, password.reveal() if password else None)
     except ImportError:
         raise TlsError(
             f"{where}: a PKCS#12 file, and the package cryptography, which reads it, is not installed. "
             "Run pip install cryptography, or convert the file to PEM"
         ) from None
-    try:
-        return pkcs12.load_pkcs12(data, password.reveal() if password else None)
     except ValueError:
         raise TlsError(f"{where}: not PKCS#12, or the password ({password_key}) does not open it") from None
 

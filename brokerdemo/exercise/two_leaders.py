@@ -7,10 +7,11 @@ import itertools
 import random
 import uuid
 from collections.abc import Callable
+from importlib.util import find_spec
 from typing import Any, NamedTuple
 
 import trio
-lazy from confluent_kafka import Consumer, KafkaError, TopicPartition
+lazy from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
 
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
 from brokerdemo.cluster.state_dir import StateDir
@@ -47,11 +48,8 @@ def run(place: StateDir, acks: str, report: Callable[[str], None]) -> Count:
 
 
 async def _run(cluster: Cluster, topic: str, acks: str, report: Callable[[str], None]) -> Count:
-    try:
-        from confluent_kafka import Producer
-    except ImportError:
-        do = "pip install confluent-kafka"
-        raise ClusterError(Code.ENVIRONMENT, "this experiment needs a Kafka client", "", do) from None
+    if find_spec("confluent_kafka") is None:
+        raise ClusterError(Code.ENVIRONMENT, "this experiment needs a Kafka client", "", "pip install confluent-kafka")
     await cluster.steady(within=f"{WITHIN_S}s", leaders=False)
     settings: dict[str, Any] = {"bootstrap.servers": cluster.bootstrap, "log_level": 0}
     producer, prefix = Producer({**settings, "acks": acks, "linger.ms": 0}), uuid.uuid4().hex

@@ -10,7 +10,7 @@ from typing import Any
 
 from brokerdemo.kafka.errors import ProtocolError
 
-Chunk = bytes | memoryview | Sized  # any other sized object is a slice of a log file
+type Chunk = bytes | memoryview | Sized  # any other sized object is a slice of a log file
 
 FRAME_BYTES_MAX = 100 * 1024 * 1024  # Kafka's default of socket.request.max.bytes
 BLOCK_BYTES = 64 * 1024

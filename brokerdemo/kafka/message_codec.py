@@ -84,7 +84,7 @@ class Source:
         return name, compiled.size
 
 
-Reader = Callable[[memoryview, int], Any]
+type Reader = Callable[[memoryview, int], Any]
 
 # Kafka reads invalid UTF-8 as U+FFFD, too.
 SLICES = {"string": "{}.tobytes().decode('utf-8', 'replace')", "bytes": "bytes({})", RECORDS: "{}"}
@@ -260,7 +260,7 @@ class ReaderSource(Source):
             self.read_fixed()
 
 
-Writer = Callable[[Any, list[Chunk]], list[int]]
+type Writer = Callable[[Any, list[Chunk]], list[int]]
 
 
 @cache

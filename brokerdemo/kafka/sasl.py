@@ -10,7 +10,7 @@ import binascii
 import hashlib
 import hmac
 import re
-from collections.abc import Callable, Generator, Mapping
+from collections.abc import Callable, Generator
 from functools import lru_cache
 
 from brokerdemo.kafka.api import Api
@@ -18,7 +18,7 @@ from brokerdemo.kafka.resources import RequestBody
 from brokerdemo.kafka.schema import Int16, Int64, message, since
 
 PLAIN = "PLAIN"
-SCRAM: Mapping[str, str] = {"SCRAM-SHA-256": "sha256", "SCRAM-SHA-512": "sha512"}
+SCRAM = frozendict({"SCRAM-SHA-256": "sha256", "SCRAM-SHA-512": "sha512"})
 MECHANISMS = [PLAIN, *SCRAM]
 ITERATIONS = 4096
 
@@ -26,7 +26,7 @@ _CLIENT_FIRST = re.compile(r"(n|y),(?:a=[^,]*)?,(n=([^,]*),r=([^,]+)(?:,.*)?)")
 _SERVER_FIRST = re.compile(r"r=([^,]+),s=([^,]+),i=(\d+)(?:,.*)?")
 _CLIENT_FINAL = re.compile(r"(c=([^,]+),r=([^,]+)(?:,.*)?),p=([^,]+)")
 
-Passwords = Callable[[str], bytes | None]
+type Passwords = Callable[[str], bytes | None]
 """A callback that returns a user's password, or None for an unknown user."""
 
 

@@ -74,7 +74,7 @@ class Violation:
     reason: str
 
 
-Event = Request | Answer | Violation
+type Event = Request | Answer | Violation
 
 
 GROUP_VERSION = "group.version"  # the feature whose level 1 is the consumer protocol (KIP-848)

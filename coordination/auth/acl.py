@@ -33,7 +33,7 @@ class Identity(NamedTuple):
     id: str
 
 
-Identities = tuple[Identity, ...]
+type Identities = tuple[Identity, ...]
 
 
 class Peer(NamedTuple):

@@ -6,7 +6,7 @@
 import struct
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Any, NamedTuple, cast
+from typing import Any, NamedTuple, assert_never, cast
 
 from kazoo.protocol import serialization
 from kazoo.protocol.serialization import int_struct, multiheader_struct, write_string
@@ -111,9 +111,9 @@ class Check:
     version: int = ANY_VERSION
 
 
-Operation = Create | Set | Delete | Check
+type Operation = Create | Set | Delete | Check
 # The result of an operation in a multi: the created path, the new Stat, or True.
-Result = str | Stat | bool
+type Result = str | Stat | bool
 
 
 def checked_bytes(value: Any, argument: str = "value") -> bytes:
@@ -149,6 +149,8 @@ def kazoo_request(operation: Operation, server_path: Callable[[str], str]) -> An
             return serialization.Delete(server_path(paths.validate(path)), version)
         case Check(path, version):
             return serialization.CheckVersion(server_path(paths.validate(path)), version)
+        case _:
+            assert_never(operation)
 
 
 def results_of(

@@ -154,7 +154,7 @@ class WatchTable:
 # A function that reads a znode and sets a watch. It returns the item (None if the znode is missing) and a marker that
 # changes whenever the znode does.
 type Look[T] = Callable[[Session, str], Awaitable[tuple[T | None, Hashable]]]
-_NO_MARK = object()
+_NO_MARK = sentinel("_NO_MARK")
 
 
 class WatchStream[T]:

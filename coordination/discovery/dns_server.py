@@ -38,7 +38,7 @@ UDP_ANSWER_BYTES = 512  # the limit in RFC 1035; resolvers retry over TCP if a r
 TCP_IDLE_S = 10
 
 # Maps a service's lowercase DNS name to its enabled instances, or to None if the service has no znode.
-Lookup = Callable[[str], list[ServiceInstance] | None]
+type Lookup = Callable[[str], list[ServiceInstance] | None]
 
 
 def services_of(znodes: Iterable[Znode], base_path: str) -> dict[str, list[ServiceInstance]]:

@@ -87,7 +87,7 @@ def openapi() -> dict[str, Any]:
     return {"openapi": "3.1.0", "info": info, "paths": routes, "components": {"schemas": schemas}}
 
 
-Handler = Callable[[Request], Awaitable[Response]]
+type Handler = Callable[[Request], Awaitable[Response]]
 
 
 def _with_error_responses(zk: Client, handler: Handler) -> Handler:

@@ -50,7 +50,7 @@ _CREATE_MODES = (
 # In the order in which ZooKeeper prints them.
 _PERMISSIONS = {"c": PERM_CREATE, "d": PERM_DELETE, "r": PERM_READ, "w": PERM_WRITE, "a": PERM_ADMIN}
 
-Line = dict[str, Any]
+type Line = dict[str, Any]
 
 
 class Audit:

@@ -72,10 +72,10 @@ An Apache ZooKeeper member fails on a txn larger than jute.maxbuffer (ZOOKEEPER-
 deletes the session's ephemerals from its own tree, with the same result.
 """
 
-WriteRequest = WriteOperation | SetAcl | Multi | Reconfig
+type WriteRequest = WriteOperation | SetAcl | Multi | Reconfig
 WRITES = (SetData, Create, CreateTtl, Delete, SetAcl, Multi, Reconfig)
 """The write requests that clients can send. CheckVersion is valid only inside a Multi."""
-Decider = Callable[[Any, int, int, Identities], TxnBody]
+type Decider = Callable[[Any, int, int, Identities], TxnBody]
 """A function that turns a request into a txn body, given the request, session id, zxid and client identities."""
 
 _EPHEMERAL_FLAGS = (opcodes.EPHEMERAL, opcodes.EPHEMERAL_SEQUENTIAL)

@@ -29,8 +29,8 @@ from coordination.recipes.base import Block, OwnZnode, background_task, in_each_
 from coordination.recipes.cache import TreeCache, Znode
 from coordination.recipes.lock import SimpleLock
 
-Assignments = dict[str, list[str]]
-Stored = dict[str, dict[str, int | None]]
+type Assignments = dict[str, list[str]]
+type Stored = dict[str, dict[str, int | None]]
 """The zxid of each task of each worker. It is None if the master is of a release that stored only the names."""
 
 

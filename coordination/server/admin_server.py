@@ -194,7 +194,7 @@ async def serve_http(
 
 
 TOKEN_LENGTH_MIN = 16
-TakeSnapshot = Callable[[], Awaitable[Path | None]]
+type TakeSnapshot = Callable[[], Awaitable[Path | None]]
 
 
 def admin_application(

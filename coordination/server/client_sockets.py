@@ -228,7 +228,7 @@ class SendBuffers:
 
 CONNECTIONS_MIN = 200
 """The minimum number of connections for a parallel send. With fewer, waking the threads costs more than it saves."""
-_CORES = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
+_CORES = os.process_cpu_count() or 1
 HELPERS = min(3, _CORES) if _CORES > 1 else 0
 """The number of helper threads for a parallel send.
 

@@ -15,6 +15,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from functools import lru_cache
 from operator import itemgetter
+from typing import assert_never
 
 import trio
 
@@ -420,6 +421,8 @@ class MemberPipeline:
                     valid = ensemble.learner_requests.revalidate(connection, session_id, timeout_ms)
                     if self._peer.leader is not None:
                         self._peer.leader.revalidated(connection, session_id, valid=valid)
+                case _:
+                    assert_never(each)
 
     def replicate(self, txns: list[bytes]) -> None:
         """On a leader, propose `txns`. On a learner, forward pending client requests to the leader."""

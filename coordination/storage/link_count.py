@@ -2,7 +2,7 @@
 
 Since Linux 6.13, the first write after a process has read a file's timestamps gets a new, fine-grained mtime. With an
 `fstat` after each sync, every write would therefore dirty the inode, and ext4 without a journal writes a dirty inode in
-each fdatasync. `statx` can ask for the link count alone, but Python 3.11 does not wrap it.
+each fdatasync. `statx` can ask for the link count alone, but not every build of Python has `os.statx`.
 """
 
 import ctypes

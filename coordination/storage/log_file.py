@@ -26,7 +26,7 @@ from zlib import adler32
 
 from coordination.storage.errors import LogDamagedError, check_version, repair_command
 
-Buffer = bytes | mmap
+type Buffer = bytes | mmap
 
 HEADER = Struct(">4siq")
 VERSION = 2

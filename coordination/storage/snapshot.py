@@ -51,7 +51,7 @@ and deletes, and equals `2 * created - number of children`.
 type SnapshotNode = tuple[str, bytes | None, int, PersistedStat]
 """A znode as stored in a snapshot: (path, data, ACL id, stat). The root's path is "/"."""
 
-ZxidDigest = tuple[int, int, int]
+type ZxidDigest = tuple[int, int, int]
 """A tree digest in a snapshot: (zxid, unsigned digest after that txn, version of the digest algorithm)."""
 
 OPEN_ACL_ID = -1

@@ -437,4 +437,4 @@ class MemoryLog:
         pass
 
 
-TransactionLog = TxnLog | MemoryLog
+type TransactionLog = TxnLog | MemoryLog

@@ -140,7 +140,7 @@ def free_ports(count: int) -> list[int]:
     return list(islice(unused_ports("127.0.0.1"), count))
 
 
-Program = Callable[[Path], Sequence[str]]
+type Program = Callable[[Path], Sequence[str]]
 """A function that maps a zoo.cfg path to a server's command line, like `java_command` or `server.member_command`."""
 
 

@@ -12,6 +12,7 @@ from pathlib import Path
 
 lazy import trio
 
+import coordination
 from coordination.secret import Secret
 from coordination.testing.process import Process
 
@@ -58,17 +59,12 @@ def start(connect: str, path: str, *, session_timeout_ms: int, then_timeout_ms: 
             owner.stop()
 
 
-Victim, hold = EphemeralOwner, start  # the names in release 41f4bd1
-
-
 def main(arguments: list[str]) -> None:
     """Run the client process: connect, create the znode, report the session through the pipe, and sleep forever."""
-    from coordination.client.client import connect
-
     hosts, path, session_timeout_ms, then_timeout_ms, ready_fd = arguments
 
     async def live() -> None:
-        async with connect(hosts, session_timeout_ms=int(session_timeout_ms)) as zk:
+        async with coordination.connect(hosts, session_timeout_ms=int(session_timeout_ms)) as zk:
             await zk.create(path, ephemeral=True)
             if int(then_timeout_ms):
                 await zk.set_session_timeout(int(then_timeout_ms))

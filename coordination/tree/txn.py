@@ -182,7 +182,7 @@ class MultiTxn:
         return b"".join(out)
 
 
-TxnBody = (
+type TxnBody = (
     CreateTxn
     | CreateContainerTxn
     | CreateTtlTxn
@@ -197,7 +197,7 @@ TxnBody = (
 )
 
 
-Decoder = Callable[[bytes, int, int], tuple[TxnBody, int]]
+type Decoder = Callable[[bytes, int, int], tuple[TxnBody, int]]
 
 
 _HEADER_AND_LENGTH = Struct(">qiqqii")

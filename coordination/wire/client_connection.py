@@ -44,7 +44,7 @@ class Reply(NamedTuple):
         return decoder(self.body, 0, len(self.body))
 
 
-Event = ConnectResponse | Reply | WatcherEvent
+type Event = ConnectResponse | Reply | WatcherEvent
 
 
 class ClientConnection:

@@ -191,7 +191,7 @@ class Field(NamedTuple):
     put: Callable[[Any], bytes]
 
 
-Layout = tuple[Field, ...]
+type Layout = tuple[Field, ...]
 """The types of a record's fields in wire order, not counting the `xid` and `opcode` that precede them."""
 
 

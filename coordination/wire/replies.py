@@ -100,10 +100,10 @@ def decode_event(buf: bytes, pos: int, end: int, zxid: int = -1) -> WatcherEvent
     return WatcherEvent(type_, state, path, zxid)
 
 
-WriteResult = str | tuple[str, Stat] | Stat | None | KeeperError
+type WriteResult = str | tuple[str, Stat] | Stat | KeeperError | None
 """The result of one operation of a multi: a path (create), path and Stat (create2), a Stat (setData), None (delete and
 check), or the error."""
-ReadResult = tuple[bytes | None, Stat] | list[str] | KeeperError
+type ReadResult = tuple[bytes | None, Stat] | list[str] | KeeperError
 
 
 def path(buf: bytes, pos: int, end: int) -> str:

@@ -196,7 +196,7 @@ class Reconfig:
     layout: ClassVar[Layout] = (NULLABLE_STRING, NULLABLE_STRING, NULLABLE_STRING, LONG)
 
 
-WriteOperation = Create | CreateTtl | Delete | SetData | CheckVersion
+type WriteOperation = Create | CreateTtl | Delete | SetData | CheckVersion
 """The operations that a multi may contain."""
 
 
@@ -322,7 +322,7 @@ class CloseSession:
 # Source: MultiOperationRecord, Op. The operations are records with xid 0. An unsupported operation, or a create with an
 # unknown mode, makes the whole request malformed.
 
-ReadOperation = GetData | GetChildren
+type ReadOperation = GetData | GetChildren
 """The operations that a multiRead may contain."""
 
 _END = pack_int(-1) + TRUE + pack_int(-1)

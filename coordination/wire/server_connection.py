@@ -28,7 +28,7 @@ from coordination.wire.jute import (
 from coordination.wire.records import ConnectRequest, decode_connect_request, decoder_of, get_acls
 from coordination.wire.requests import HEADER_BYTES
 
-Decoder = Callable[[int, bytes, int, int], Any]
+type Decoder = Callable[[int, bytes, int, int], Any]
 
 
 def _watching(record: Callable[[int, str, bool], Any]) -> Decoder:
@@ -151,7 +151,7 @@ class Violation:
     reason: str
 
 
-Event = requests.Request | ConnectRequest | FourLetterWord | Malformed | UnknownOperation | Violation
+type Event = requests.Request | ConnectRequest | FourLetterWord | Malformed | UnknownOperation | Violation
 
 FIRST, REQUESTS, WORD, BROKEN = "first", "requests", "word", "broken"
 

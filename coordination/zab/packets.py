@@ -128,7 +128,7 @@ PROTOCOL_VERSION = 0x10000
 DATA_BYTES_MAX = 2 * FRAME_BYTES_MAX
 """The default jute.maxbuffer plus the default jute.maxbuffer.extrasize, since a txn can outgrow its request."""
 
-AuthInfo = tuple[tuple[str, str], ...]
+type AuthInfo = tuple[tuple[str, str], ...]
 """A client's identities, as (scheme, id) pairs."""
 AUTHINFOS_KEPT = 1000
 

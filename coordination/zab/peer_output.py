@@ -51,7 +51,7 @@ class InstallSnapshot(NamedTuple):
     content: bytes
 
 
-Write = AppendTxns | SaveAcceptedEpoch | SaveCurrentEpoch | TruncateLog | InstallSnapshot
+type Write = AppendTxns | SaveAcceptedEpoch | SaveCurrentEpoch | TruncateLog | InstallSnapshot
 
 
 # --- deliveries
@@ -119,7 +119,7 @@ class Synced(NamedTuple):
     """The oldest `sync` of this member's clients has completed: all txns committed before it have been delivered."""
 
 
-Delivery = (
+type Delivery = (
     Leading | Following | Looking | ConfigurationChanged | HungUp | Synchronised | Committed | Revalidated | Synced
 )
 
@@ -150,7 +150,7 @@ class SessionsHeard(NamedTuple):
     sessions: list[tuple[int, int]]
 
 
-LearnerRequest = RequestReceived | RevalidateReceived | SessionsHeard
+type LearnerRequest = RequestReceived | RevalidateReceived | SessionsHeard
 
 
 class PeerOutput(NamedTuple):

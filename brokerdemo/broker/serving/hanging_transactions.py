@@ -39,7 +39,7 @@ from brokerdemo.kafka.record_batch import TxnMarker
 
 INTERVAL_S = 5.0
 
-LeaderEpochs = dict[int, int]
+type LeaderEpochs = dict[int, int]
 """The leader epochs of some partitions of __transaction_state, by partition number."""
 
 

@@ -45,7 +45,7 @@ from brokerdemo.kafka.request_faults import (
 from brokerdemo.kafka.resources import Resource, ResourceType
 from brokerdemo.kafka.server_connection import Request
 
-Serve = Callable[[], None]
+type Serve = Callable[[], None]
 """A callback that runs the request's normal handler."""
 _RESPOND_AT_ONCE = (Action.THROTTLE, Action.KILL_LEADER_AHEAD, Action.DISCONNECT)
 RELEASE_POLL_MS = 10

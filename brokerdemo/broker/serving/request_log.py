@@ -50,7 +50,7 @@ from brokerdemo.kafka.request_faults import Point
 from brokerdemo.kafka.schema import NO_UUID
 from brokerdemo.kafka.server_connection import Request
 
-Fields = dict[str, Any]
+type Fields = dict[str, Any]
 KEY_BYTES_LOGGED = 64
 
 

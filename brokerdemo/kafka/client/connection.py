@@ -38,7 +38,7 @@ REQUEST_TIMEOUT_S = 35.0
 ON_THROTTLE = trio.lowlevel.RunVar[Callable[[int], None]]("on_throttle", lambda throttle_ms: None)
 """Called with the delay whenever a broker's quota throttles any connection of this `trio.run`."""
 
-Address = tuple[str, int]
+type Address = tuple[str, int]
 
 
 class ConnectionEnded(Exception):

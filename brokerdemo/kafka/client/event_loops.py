@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from typing import assert_never
 
 import trio
 
@@ -31,7 +32,7 @@ from brokerdemo.kafka.schema import NO_UUID
 PRODUCE_TIMEOUT_MS = 30_000
 FETCH_BY_NAME = 12  # later versions name topics by their id
 
-Deliver = Callable[[int, Iterator[tuple[int, Record]]], None]
+type Deliver = Callable[[int, Iterator[tuple[int, Record]]], None]
 """A callback that receives a broker id and the (partition, record) pairs fetched from that broker."""
 
 
@@ -87,6 +88,8 @@ class ProducerLoop:
                     case Report():
                         self._report(action)
                         self._answered.unpark_all()  # the callback may have discarded records
+                    case _:
+                        assert_never(action)
             with trio.move_on_after(max(0, self._producer.next_ns - time.monotonic_ns()) / NS_PER_S):
                 await self._events.wait()
 
@@ -188,6 +191,8 @@ async def fetch_all(
                         nursery.start_soon(fetch, action)
                     case Reset():
                         on_reset(action)
+                    case _:
+                        assert_never(action)
             with trio.move_on_after(max(0, consumer.next_ns - time.monotonic_ns()) / NS_PER_S):
                 await events.wait()
         nursery.cancel_scope.cancel()

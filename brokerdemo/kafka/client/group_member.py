@@ -62,7 +62,7 @@ RETRY_S = 0.05
 LEAVE_S = 4.0  # for the last commit and LeaveGroup, which may have to wait for a new coordinator
 RANGE = "range"
 
-Positions = dict[tuple[bytes, int], Position]  # by topic id and partition
+type Positions = dict[tuple[bytes, int], Position]  # by topic id and partition
 
 
 class GroupMember:

@@ -93,7 +93,7 @@ class Report:
     """For `write_failed`, the index in the batch of the first record that the broker has named as invalid."""
 
 
-Action = Send | AskMetadata | AskProducerId | Report
+type Action = Send | AskMetadata | AskProducerId | Report
 
 
 @dataclass(slots=True, eq=False)

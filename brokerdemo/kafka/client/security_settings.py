@@ -14,11 +14,13 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
+lazy from cryptography.hazmat.primitives.serialization import BestAvailableEncryption, Encoding, PrivateFormat, pkcs12
+
 from brokerdemo.kafka.sasl import MECHANISMS
 from coordination.auth import sasl
 from coordination.text_files import decode, read_bytes, read_text
 
-Settings = Mapping[str, str]
+type Settings = Mapping[str, str]
 
 PROTOCOLS = ("PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL")
 _KNOWN = {
@@ -239,11 +241,9 @@ def _is_pkcs12(content: bytes, key: str, place: str) -> bool:
 
 def _trusted_in_pkcs12(content: bytes, password: str) -> str:
     try:
-        from cryptography.hazmat.primitives.serialization import Encoding, pkcs12
-    except ModuleNotFoundError:
-        raise _no_cryptography("ssl.truststore.location") from None
-    try:
         store = pkcs12.load_pkcs12(content, password.encode() or None)
+    except ImportError:
+        raise _no_cryptography("ssl.truststore.location") from None
     except ValueError:
         raise ValueError("ssl.truststore.password does not open ssl.truststore.location") from None
     held = [*store.additional_certs, *([store.cert] if store.cert is not None else [])]
@@ -253,20 +253,17 @@ def _trusted_in_pkcs12(content: bytes, password: str) -> str:
 def _key_in_pkcs12(content: bytes, password: str) -> tuple[str, str]:
     """Convert a PKCS#12 key store to PEM. Return the text and the random password that encrypts its key."""
     try:
-        from cryptography.hazmat.primitives import serialization as form
-        from cryptography.hazmat.primitives.serialization import pkcs12
-    except ModuleNotFoundError:
-        raise _no_cryptography("ssl.keystore.location") from None
-    try:
         key, certificate, others = pkcs12.load_key_and_certificates(content, password.encode() or None)
+    except ImportError:
+        raise _no_cryptography("ssl.keystore.location") from None
     except ValueError:
         raise ValueError("ssl.keystore.password does not open ssl.keystore.location") from None
     if key is None or certificate is None:
         raise ValueError("ssl.keystore.location holds no private key with its certificate")
     once = os.urandom(24).hex()
-    encrypted = form.BestAvailableEncryption(once.encode())
-    pem = key.private_bytes(form.Encoding.PEM, form.PrivateFormat.PKCS8, encrypted)
-    return b"".join((pem, *(link.public_bytes(form.Encoding.PEM) for link in (certificate, *others)))).decode(), once
+    encrypted = BestAvailableEncryption(once.encode())
+    pem = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, encrypted)
+    return b"".join((pem, *(link.public_bytes(Encoding.PEM) for link in (certificate, *others)))).decode(), once
 
 
 def _no_cryptography(key: str) -> ValueError:

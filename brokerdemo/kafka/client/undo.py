@@ -20,8 +20,8 @@ from brokerdemo.common.plurals import some
 from brokerdemo.kafka.client.admin import AdminClient, GroupListing
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 
-Settings = Mapping[str, str | None]
-Report = Callable[[str], object]
+type Settings = Mapping[str, str | None]
+type Report = Callable[[str], object]
 """Receives each step that was taken, such as "deleted the topic orders", and each remark on what was left."""
 
 READ_BACK_WITHIN_S = 10.0

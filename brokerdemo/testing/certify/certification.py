@@ -34,7 +34,7 @@ from brokerdemo.testing.judge.matching import UnknownFieldError
 from coordination.exception_groups import first_leaf
 
 SCHEMA = "brokerdemo.certification/1"
-Notify = Callable[[Outcome], None]
+type Notify = Callable[[Outcome], None]
 
 
 def certify(

@@ -32,7 +32,7 @@ from brokerdemo.testing.judge.reference import Records
 _NUMBER = re.compile(rb"-?\d{1,18}(\.\d+)?")
 _LONG_VARINT = re.compile(rb"[\x80-\xff]{4,9}[\x01-\x7f]")
 """A number of Avro or Protobuf that is large enough to be a timestamp."""
-_Column = dict[TopicRecord, set[bytes]]
+type _Column = dict[TopicRecord, set[bytes]]
 """The contents of one field in the outputs of each input."""
 
 

@@ -16,7 +16,7 @@ from brokerdemo.testing.judge.content import duplicates_in
 from brokerdemo.testing.judge.findings import RECORDS_IN_JSON
 from brokerdemo.testing.judge.matching import Matcher, Matching, TopicRecord
 
-LineOf = Callable[[TopicRecord], int | None]
+type LineOf = Callable[[TopicRecord], int | None]
 """Returns the index of the line of the feed that an input was made from, if that is known."""
 
 

@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, nullcontext
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import assert_never
 
 import trio
 
@@ -332,6 +333,10 @@ class Execution:
                 await self._abort(self._run.kafka.transactions.ids)
             case Step.INSPECT:
                 await self._inspect()
+            case Step.END:
+                pass  # the caller's loop ends
+            case _:
+                assert_never(step)
 
     async def _observe(self) -> None:
         """Tell the run what has happened since the last step."""

@@ -97,7 +97,7 @@ class Exploration(Results[Description]):
         return self.clean.doubt if self.clean.runs else ""
 
 
-Notify = Callable[[Outcome[Description] | None], None]
+type Notify = Callable[[Outcome[Description] | None], None]
 """A progress callback. It gets the outcome of each point, and None whenever a method of comparison has been chosen."""
 
 

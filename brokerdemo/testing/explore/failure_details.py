@@ -30,7 +30,7 @@ RECORDS_NAMED = 3
 VALUE_WIDTH = 60
 
 
-Lines = Iterator[tuple[str, str]]
+type Lines = Iterator[tuple[str, str]]
 """Lines of text, each after its label."""
 
 

@@ -27,7 +27,7 @@ It is twice the default interval of automatic commits, which a run can afford to
 """
 _NEED_A_SECOND_INSTANCE: Final = (Action.PAUSE_CLIENT, Action.SECOND_INSTANCE)
 
-Steps = Iterator[Step]
+type Steps = Iterator[Step]
 
 
 def is_held(point: Point, *, ordered: bool) -> bool:

@@ -16,7 +16,7 @@ _NOT_FOUND = re.compile(
 )
 
 
-Locate = Callable[[str, str], str]
+type Locate = Callable[[str, str], str]
 """Returns the replacement for a relative path, given the path and the text of the command before it."""
 
 

@@ -19,7 +19,7 @@ SILENCE_NS = NS_PER_S
 _SILENT_FAULTS = ("pause", "cut")
 """The faults that leave a broker's connections open."""
 
-Event = Mapping[str, Any]
+type Event = Mapping[str, Any]
 
 
 def on_wait(wait: Wait, history: ProgramHistory, events: Sequence[Event]) -> Advice | None:

@@ -8,7 +8,7 @@ from typing import Literal, NamedTuple
 
 from brokerdemo.testing.judge.matching import Match, TopicRecord, parts_of, texts_of
 
-Groups = Mapping[Hashable, list[TopicRecord]]
+type Groups = Mapping[Hashable, list[TopicRecord]]
 """The records of one run, grouped by what identifies them in every run, such as their input."""
 _SEPARATORS = re.compile(rb"[,;|\s]+")
 _SMALL_NUMBER = re.compile(rb"\d{1,9}(\.\d+)?")

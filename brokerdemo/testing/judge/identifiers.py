@@ -45,8 +45,8 @@ class Message(NamedTuple):
         return cls(record.topic, record.key, record.value, dict(record.headers))
 
 
-IdOf = Callable[[Message], object]
-Decode = Callable[[Message], object]
+type IdOf = Callable[[Message], object]
+type Decode = Callable[[Message], object]
 
 
 class IdPlaces:

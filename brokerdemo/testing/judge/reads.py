@@ -17,7 +17,7 @@ from brokerdemo.common.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.common.topic_partition import TopicPartition
 from brokerdemo.kafka.request_log_entry import ConnectionId, LogEntry, PartitionResult, ProducerEpoch
 
-Range = tuple[int, int]
+type Range = tuple[int, int]
 
 
 class OffsetRanges:

@@ -32,7 +32,7 @@ _COMMIT_MARKER = b"\0\1"
 """The type of a control record that commits a transaction. It follows the two bytes of the version in the key."""
 
 
-Convert = Callable[[TopicRecord], TopicRecord]
+type Convert = Callable[[TopicRecord], TopicRecord]
 """Returns the form in which a stored record is compared, such as with its value decoded."""
 
 

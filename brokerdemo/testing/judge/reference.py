@@ -25,8 +25,8 @@ from brokerdemo.testing.judge.content import (
 )
 from brokerdemo.testing.judge.matching import Match, Matcher, TopicRecord, match
 
-Records = Sequence[TopicRecord]
-Content = Callable[[TopicRecord], Hashable]
+type Records = Sequence[TopicRecord]
+type Content = Callable[[TopicRecord], Hashable]
 BY_CONTENT, BY_COUNTING, BY_CHECK = "by key and value", "only by counting", "only by --check"
 BY_LAST_VALUE = "by the last value of each key"
 

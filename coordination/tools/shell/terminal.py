@@ -14,6 +14,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
+lazy import readline
 
 from coordination.closed_pipes import has_reader
 from coordination.errors import AuthFailedError, CoordinationError, KeeperError
@@ -188,13 +189,12 @@ def run_stream(shell: Shell) -> int:
 
 def run_terminal(shell: Shell) -> int:
     """Read and execute lines until `quit` or Ctrl-D."""
-    import readline
 
     def draw_again() -> None:
         sys.stdout.write(shell.prompt + readline.get_line_buffer())
         sys.stdout.flush()
 
-    _set_up(readline, shell)
+    _set_up(shell)
     shell.out.after_event = draw_again
     try:
         while True:
@@ -229,7 +229,7 @@ def history_path() -> Path:
     return Path(state) / "brokerdemo" / "coordination_cli_history"
 
 
-def _set_up(readline, shell: Shell) -> None:  # type: ignore[no-untyped-def]
+def _set_up(shell: Shell) -> None:
     readline.set_auto_history(False)
     readline.set_history_length(_HISTORY_LINES)
     with suppress(OSError):

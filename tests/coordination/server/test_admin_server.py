@@ -259,19 +259,24 @@ def test_responses_have_no_secrets(on: Running) -> None:
     assert TOKEN not in on.server.output.read_text()
 
 
-@pytest.mark.processes
-def test_metrics_are_prometheus_text_under_zookeepers_names(on: Running) -> None:
-    on.use()
-    answer = on.ask("/metrics", port=on.metrics)
-    assert answer.headers["content-type"].startswith("text/plain; version=0.0.4")
-    text = answer.body.decode()
-    samples = {
+def samples_in(text: str) -> dict[tuple[str, str | None], float]:
+    return {
         (sample.name, sample.labels.get("quantile")): sample.value
         for family in text_string_to_metric_families(text)
         for sample in family.samples
     }
+
+
+@pytest.mark.processes
+def test_metrics_are_prometheus_text_under_zookeepers_names(on: Running) -> None:
+    before = samples_in(on.ask("/metrics", port=on.metrics).body.decode())
+    on.use()
+    answer = on.ask("/metrics", port=on.metrics)
+    assert answer.headers["content-type"].startswith("text/plain; version=0.0.4")
+    text = answer.body.decode()
+    samples = samples_in(text)
     assert samples["znode_count", None] == 7
-    assert samples["updatelatency_count", None] >= 0
+    assert samples["updatelatency_count", None] == before["updatelatency_count", None] + 2  # a session's two txns
     assert {label for name, label in samples if name == "readlatency"} == {"0.5", "0.9", "0.99"}
     assert samples["readlatency_count", None] >= 1
     assert ("fsynctime", "0.5") in samples

@@ -1,11 +1,14 @@
 """Settings for TLS, the secure port and authentication: the valid combinations, and the errors for invalid ones."""
 
+import runpy
 import ssl
 import sys
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
+import coordination.tls
 from coordination import tls
 from coordination.auth.acl import generate_digest
 from coordination.secret import Secret
@@ -83,8 +86,9 @@ def test_the_repr_of_settings_has_no_password(stores: Path) -> None:
 
 def test_pkcs12_without_the_package_cryptography(stores: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "cryptography.hazmat.primitives.serialization", None)
-    with pytest.raises(TlsError, match="pip install cryptography"):
-        server_context(tls_settings(stores, keyStore_location="FILE/server.p12", keyStore_password="sesame"))
+    tls = SimpleNamespace(**runpy.run_path(coordination.tls.__file__))  # a copy whose lazy imports are unresolved
+    with pytest.raises(tls.TlsError, match="pip install cryptography"):
+        tls.server_context(tls_settings(stores, keyStore_location="FILE/server.p12", keyStore_password="sesame"))
 
 
 def test_java_names_of_cipher_suites_are_converted() -> None:

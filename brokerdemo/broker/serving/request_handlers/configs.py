@@ -250,7 +250,7 @@ def _describe(settings: Settings, setting: Setting[object], topic: str = "") -> 
     )
 
 
-Config = Mapping[str, str]
+type Config = Mapping[str, str]
 
 
 @handles(ALTER_CONFIGS)

@@ -42,7 +42,7 @@ from brokerdemo.kafka.server_connection import Request
 METADATA_LENGTH_MAX = 4096
 MEMBER_EPOCHS_SINCE = 9  # version of OffsetCommit
 
-AnyCommit = OffsetCommitRequest | TxnOffsetCommitRequest
+type AnyCommit = OffsetCommitRequest | TxnOffsetCommitRequest
 
 
 @handles(OFFSET_COMMIT)

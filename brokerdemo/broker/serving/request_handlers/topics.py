@@ -77,7 +77,7 @@ from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.server_connection import Request
 
 DEFAULT = -1
-NO_ASSIGNMENT: Mapping[int, tuple[int, ...]] = {}
+NO_ASSIGNMENT: Mapping[int, tuple[int, ...]] = frozendict()
 INTERNAL_NUM_PARTITIONS = {
     OFFSETS_TOPIC: OFFSETS_TOPIC_NUM_PARTITIONS,
     TRANSACTIONS_TOPIC: TRANSACTIONS_TOPIC_NUM_PARTITIONS,

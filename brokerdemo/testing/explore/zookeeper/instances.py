@@ -22,7 +22,7 @@ session would count as stuck long before that. The time in which the program has
 count.
 """
 
-NewProgram = Callable[[str, str, Mapping[str, str]], Program]
+type NewProgram = Callable[[str, str, Mapping[str, str]], Program]
 """Returns a program, given the name of its output file, its connect string and further environment variables."""
 
 
