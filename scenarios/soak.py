@@ -4,9 +4,11 @@ from typing import Literal
 
 import trio
 
+from brokerdemo.faults.kinds import KINDS
 from brokerdemo.scenario import Cluster, scenario
 
-Kind = Literal["kill", "terminate", "pause", "cut", "power-cut", "lose-disk"]
+CHOICES = {kind.group: kind for kind in KINDS.values() if kind.is_soaked}
+Kind = Literal[*CHOICES]
 
 
 @scenario(brokers=5, load="100/s", thresholds={"acked_lost": "count==0", "duplicates": "count==0"}, needs=["kill"])
@@ -24,14 +26,14 @@ async def soak(
     a record, and a late fault takes no longer than an early one.
     """
     await trio.sleep(quiet_s)  # healthy time between two faults, and not a wait for an event
-    kind = cluster.random.choice(kinds)
+    kind = CHOICES[cluster.random.choice(kinds)]()
     leader = f"leader:demo/{cluster.random.randrange(len(cluster.view.topic('demo')))}"
-    if kind in ("pause", "cut"):
-        async with cluster.paused(leader) if kind == "pause" else cluster.cut(leader) as fault:
-            await cluster.writable(fault)
-    else:
-        signal = "TERM" if kind == "terminate" else "KILL"
-        fault = await cluster.kill(leader, signal=signal, power_cut=kind == "power-cut", lose_disk=kind == "lose-disk")
-        await cluster.writable(fault)
+    (fault,) = await cluster.begin(kind.key, leader)
+    await cluster.writable(fault)
+    if kind.pauses:
+        await cluster.resume(fault.target)
+    elif kind.is_lasting:
+        await cluster.end((fault,))
+    if kind.ends_process:
         await cluster.restart(fault.target)
     await cluster.replicated(fault)

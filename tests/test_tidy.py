@@ -172,6 +172,7 @@ def test_brokerdemo_does_not_import_the_internals_of_the_coordination_server() -
 
 def test_cores_import_only_cores() -> None:
     plain_values = (
+        "brokerdemo.common.bounds",
         "brokerdemo.common.durations",
         "brokerdemo.common.errors",
         "brokerdemo.common.internal_topics",

@@ -28,7 +28,7 @@ COMMANDS: Mapping[str, Command] = {
     "resume": Command("kill", "Resume paused brokers with SIGCONT."),
     "cut": Command("faults", "Cut network links."),
     "slow": Command("faults", "Add latency to network links."),
-    "disk": Command("faults", "Simulate a slow, full or failing disk."),
+    "disk": Command("faults", "Simulate a disk fault, such as a slow or full disk."),
     "on": Command("faults", "Inject a fault when a specific Kafka request arrives."),
     "heal": Command("faults", "Remove network, disk and request faults."),
     "events": Command("events", "Show the cluster's event log."),

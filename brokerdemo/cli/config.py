@@ -24,7 +24,7 @@ lazy from brokerdemo.cli import events, kafka_admin
 lazy from brokerdemo.cluster.replies import ConfigGetReply, SettingValue
 lazy from brokerdemo.cluster.scope import Scope
 lazy from brokerdemo.common.events import describe_rejection
-lazy from brokerdemo.observe.fault_kinds import processes_name
+lazy from brokerdemo.common.process_names import processes_name
 lazy from brokerdemo.observe.statements.conditions import grouped
 
 ScopeArgument = Annotated[

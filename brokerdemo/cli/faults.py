@@ -8,10 +8,12 @@ import typer
 from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cluster.control_socket import verbs
+from brokerdemo.common.process_names import processes_are
+from brokerdemo.faults.active import lasting_fault, without_further_parts
+from brokerdemo.faults.base import DiskFault
+from brokerdemo.faults.kinds import KINDS
 from brokerdemo.kafka.request_faults import ACTIONS, SIGNALS_CLIENT, Action
-from brokerdemo.observe.fault_kinds import lasting_fault, processes_are, without_further_parts
 lazy from brokerdemo.cluster.repairs import harmful_leaders, paused_servers
-lazy from brokerdemo.cluster.replies import FaultsReply
 
 
 def _target(metavar: str, help_: str) -> Any:
@@ -22,6 +24,8 @@ OneWay = Annotated[bool, typer.Option("--one-way", description="Affect only the 
 For = Annotated[
     str, typer.Option("--for", metavar="DURATION", description="Heal the fault automatically after this duration.")
 ]
+_DISK_FAULTS = {kind.word(): kind.summary for kind in KINDS.values() if issubclass(kind, DiskFault)}
+_DISK_FAULTS_HELP = "; ".join(f"`{word}` {summary}" for word, summary in _DISK_FAULTS.items()) + "."
 
 
 def _request_faults_help() -> str:
@@ -104,7 +108,7 @@ def cut(
     connected. A test warns if none was connected at the start or at the end of the block. All of this holds for
     `slow client:shop` too.
     """
-    _inject(verbs.cut(targets=a, peers=b or None, one_way=one_way, for_ms=opt.duration_ms(for_, "--for")), as_json)
+    _inject("cut", for_, as_json, targets=a, peers=b or None, one_way=one_way)
 
 
 def slow(
@@ -136,24 +140,14 @@ def slow(
     if not 2 <= len(words) <= 3 or not words[-1]:
         raise opt.usage("slow takes one or two ends of a link, and a delay", "brokerdemo slow 1 2 50ms")
     target, *peers, delay = words
-    delay_ms, jitter_ms = opt.duration_ms(delay, "DELAY"), opt.duration_ms(jitter, "--jitter")
-    _inject(
-        verbs.slow(
-            targets=target,
-            peers=peers or None,
-            one_way=one_way,
-            delay_ms=delay_ms or 0,
-            jitter_ms=jitter_ms,
-            for_ms=opt.duration_ms(for_, "--for"),
-        ),
-        as_json,
-    )
+    delays = {"delay_ms": opt.duration_ms(delay, "DELAY"), "jitter_ms": opt.duration_ms(jitter, "--jitter")}
+    _inject("slow", for_, as_json, targets=target, peers=peers or None, one_way=one_way, **delays)
 
 
 def disk(
     target: Annotated[str, _target("TARGET", "The process whose disk is affected (see `kill --help`).")],
     kind: Annotated[
-        str, typer.Argument(metavar="slow|full|failing", description="Kind of disk fault.", show_default=False)
+        str, typer.Argument(metavar="|".join(_DISK_FAULTS), description=_DISK_FAULTS_HELP, show_default=False)
     ],
     delay: Annotated[
         str,
@@ -162,9 +156,9 @@ def disk(
     for_: For = "",
     as_json: opt.Json = False,
 ) -> None:
-    """Simulate a slow, full or failing disk.
+    """Simulate a disk fault, such as a slow or full disk.
 
-    A process with a full or failing disk exits at its next write. The fault lasts until you run `heal`.
+    A process with a full or failing disk exits at its next write.
     \f
     Before it exits with code 7, a broker logs the error and hands over its leaderships. A coordination server exits
     too, as ZooKeeper does, but is restarted automatically.
@@ -174,12 +168,7 @@ def disk(
     unresponsive for three session timeouts, it emits `session_given_up` and stops its heartbeats, so that its session
     expires. It keeps its session if it is the only live broker, or if it is merely short of CPU time.
     """
-    _inject(
-        verbs.disk(
-            targets=target, kind=kind, delay_ms=opt.duration_ms(delay, "DELAY"), for_ms=opt.duration_ms(for_, "--for")
-        ),
-        as_json,
-    )
+    _inject("disk", for_, as_json, targets=target, kind=kind, delay_ms=opt.duration_ms(delay, "DELAY"))
 
 
 def on(
@@ -254,7 +243,8 @@ def on(
         screen.say(f"  once it triggers: brokerdemo timeline     to remove it: brokerdemo heal {armed['fault']}")
 
 
-def _inject(call: verbs.Call[FaultsReply], as_json: bool) -> None:
+def _inject(name: str, for_: str, as_json: bool, **arguments: Any) -> None:
+    call = verbs.fault(name, for_ms=opt.duration_ms(for_, "--for"), **arguments)
     reply = opt.client().call(call)
     faults = reply["faults"]
     if "warning" in reply:

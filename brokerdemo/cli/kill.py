@@ -12,9 +12,10 @@ from brokerdemo.cli.app import PrintedError
 from brokerdemo.cli.interruptions import reading_back
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.common.errors import ClusterError, Code
-from brokerdemo.observe.fault_kinds import damage_of, process_name
+from brokerdemo.common.process_names import process_name
 lazy from brokerdemo.cluster.control_socket.client import ControlClient
 lazy from brokerdemo.cluster.replies import FaultsReply, ResumeReply
+lazy from brokerdemo.faults.kinds import damage_of
 lazy from brokerdemo.observe import waterfall
 lazy from brokerdemo.observe.fault_report import FaultReport, IncidentReport, StopReport
 lazy from brokerdemo.observe.timeline import Timeline, summary_of

@@ -19,6 +19,7 @@ from brokerdemo.common.copy_progress import Meter, Pace, Progress, Route, descri
 from brokerdemo.common.errors import ClusterError
 from brokerdemo.common.events import partition_name
 from brokerdemo.common.plurals import plural, some
+from brokerdemo.common.process_names import processes_are
 from brokerdemo.common.topic_partition import PartitionKey, TopicPartition
 from brokerdemo.kafka.api.metadata import (
     DESCRIBE_LOG_DIRS,
@@ -29,7 +30,6 @@ from brokerdemo.kafka.api.metadata import (
 from brokerdemo.kafka.api.reassignments import OngoingPartitionReassignment
 from brokerdemo.kafka.client.admin import AdminClient
 from brokerdemo.kafka.errors import KafkaError
-from brokerdemo.observe.fault_kinds import processes_are
 lazy from brokerdemo.cluster.replies import Status
 
 SIZES_WITHIN_S: Final = 2.0

@@ -242,12 +242,9 @@ def run(
             is refused at a step that could destroy them: a lost disk, a power cut, a clean restart, the topic's
             deletion, or a setting for retention, compaction or unclean elections. `--dedicated` allows those steps.
         --like-kafka: A `session_timeout` or `certificates` that the scenario declares still applies.
-        --dry-run: Exits with 11 if the real run certainly would, because the cluster is unfit, an ACL is missing, a
-            declared topic or setting is invalid, or a stop would be refused. If the scenario names its brokers by id,
-            as in `kill(2)`, only those brokers count. Otherwise any broker that must not be stopped counts as a
-            refusal. Unless the scenario declares `away=2`, only consecutive kills are certain to overlap, because
-            Kubernetes may restart a broker during a wait, and a loop may end early. If stops that may overlap would be
-            refused, the dry run says `MAY BE REFUSED`, and exits with 0.
+        --dry-run: Exits with 11 if the real run would, because the cluster is unfit, an ACL is missing, or a declared
+            need, topic or setting is impossible. The scenario's function is not read, so a dry run also exits with 11
+            if the guards would refuse to stop any one broker, or any set of as many as the scenario declares in `away`.
     """
     bootstrap = external_flags.bootstrap
     _refuse_combinations(

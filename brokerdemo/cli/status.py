@@ -17,7 +17,7 @@ from brokerdemo.cluster.status_model import as_model
 from brokerdemo.common.durations import clock
 from brokerdemo.common.errors import Code
 from brokerdemo.common.plurals import noun_for
-from brokerdemo.observe.fault_kinds import processes_name
+from brokerdemo.common.process_names import processes_name
 from brokerdemo.observe.statements.types import ProcessesAre
 from coordination.connect_string import host_and_port
 lazy from brokerdemo.cluster.replies import BrokerProcess, BrokerStatus, ExternalStatus, MemberStatus, Status

@@ -11,7 +11,7 @@ from brokerdemo.cli.config import ask
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.health import degraded, partitions_of
 from brokerdemo.common.plurals import plural, some
-from brokerdemo.observe.fault_kinds import processes_are, processes_name
+from brokerdemo.common.process_names import processes_are, processes_name
 lazy from brokerdemo.cli import kafka_admin
 lazy from brokerdemo.cluster.kafka_admin import wait_led
 lazy from brokerdemo.cluster.replies import DescribedTopic

@@ -19,7 +19,7 @@ from brokerdemo.common.event_types import BaseEvent, is_a
 from brokerdemo.common.events import describe_rejection, is_internal, partition_of
 from brokerdemo.common.internal_topics import PROBER_TOPIC
 from brokerdemo.observe import event_line
-from brokerdemo.observe.fault_kinds import kind_of
+lazy from brokerdemo.faults.kinds import kind_of
 lazy from brokerdemo.observe.fault_report import FaultReport, IncidentReport
 lazy from brokerdemo.observe.statements import types, wording
 lazy from brokerdemo.observe.timeline import role_of, summary_of
@@ -100,7 +100,8 @@ class EventPrinter:
     def _show_timeline(self, reports: list[FaultReport]) -> None:
         fault = reports[0]["fault"]
         is_recovered = all(
-            report["recovered"] or (kind_of(report).part and not report["detected_by"]) for report in reports
+            report["recovered"] or (kind_of(report).affects_link_or_disk and not report["detected_by"])
+            for report in reports
         )
         if is_recovered and fault not in self._said:
             incident = kill.live_incident(self._client, fault)

@@ -24,9 +24,9 @@ from brokerdemo.cluster.processes.host import start_time
 from brokerdemo.cluster.replies import ActiveFault
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.event_types import FaultCause, RequestFaultStruck
+from brokerdemo.faults.kinds import Kill, RequestFault
 from brokerdemo.kafka.request_faults import HOLDS, Action, Rule
 from brokerdemo.observe.fault_report import FaultReport
-from brokerdemo.observe.model.fault import healed_event
 
 RULES_KEPT_MAX = 100
 """How many disarmed rules are remembered, together with their tally files."""
@@ -187,19 +187,23 @@ class RequestFaults:
             await self._signal_client(armed, armed.pid)
         sentence = f"{point.request} of client {event['client_id'] or '(no id)'}: {point.effect}"
         fields: dict[int | str, FaultCause] = {broker: {"rule": armed.name, "at": str(point), "strike": sentence}}
-        kind, signum = ("kill", signal.SIGKILL) if point.kills_broker else ("request", None)
+        kind, signum = (Kill, signal.SIGKILL) if point.kills_broker else (RequestFault, None)
         if point.outage_ms and isinstance(process := self._injector.process(broker), LocalBroker):
             process.delay_failover(point.outage_ms)
         # With `t0_ns` the injector accepts a dead broker. Another command may have killed it in the meantime.
         (fault,) = self._injector.inject([broker], kind, signum, t0_ns=event["t_ns"], fields=fields)
-        if signum is None:
-            self._log.emit(healed_event(fault.injected) | {"t_ns": event["t_ns"]})
         armed.faults.append({**self._log.model.report(fault), "seq": fault.injected["seq"] - 1})
 
 
 def _describe(armed: _ArmedRule) -> ActiveFault:
     sentence = f"{armed.rule} is armed: {armed.rule.point.effect}"
-    return {"fault": armed.name, "kind": "request", "target": CLIENTS, "at": str(armed.rule.point), "strike": sentence}
+    return {
+        "fault": armed.name,
+        "kind": RequestFault.kind,
+        "target": CLIENTS,
+        "at": str(armed.rule.point),
+        "strike": sentence,
+    }
 
 
 def _signal(pid: int, started: int | None, number: int | None) -> None:

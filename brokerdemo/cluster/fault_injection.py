@@ -27,11 +27,11 @@ from brokerdemo.cluster.targets import COORDINATION, Target
 from brokerdemo.common import event_types as ev
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.event_types import BaseEvent, FaultCause
-from brokerdemo.observe.fault_kinds import kind_of
+from brokerdemo.faults.base import DiskFault, FaultKind
+from brokerdemo.faults.kinds import Deletion, Exit, Pause, kind_of
 from brokerdemo.observe.model.cluster_model import Update, roles_of
 from brokerdemo.observe.model.entities import Leadership
 from brokerdemo.observe.model.fault import Fault, healed_event
-from brokerdemo.observe.model.injections import ends_process, is_signal
 from brokerdemo.observe.model.state import State
 
 SIGNALS = {"KILL": signal.SIGKILL, "TERM": signal.SIGTERM, "INT": signal.SIGINT, "STOP": signal.SIGSTOP}
@@ -79,7 +79,7 @@ class FaultInjector:
     def inject(
         self,
         targets: Sequence[Target],
-        kind: str,
+        kind: type[FaultKind],
         signum: signal.Signals | None,
         *,
         t0_ns: int | None = None,
@@ -119,6 +119,8 @@ class FaultInjector:
             is_crash = signum == signal.SIGKILL and isinstance(event["target"], int)
             self._prober.watch(fault_id, t_ns, killed_broker=int(event["target"]) if is_crash else None)
             self._log.emit(event)
+            if kind.is_instant:
+                self._log.emit(healed_event(event) | {"t_ns": t_ns})
         return [self._model.fault(fault_id) for fault_id in ids]
 
     def process(self, target: Target) -> LocalBroker | CoordinationServer | None:
@@ -133,7 +135,7 @@ class FaultInjector:
         assert process.child is not None
         return process.child
 
-    def _check(self, target: Target, kind: str) -> None:
+    def _check(self, target: Target, kind: type[FaultKind]) -> None:
         name = f"the coordination server {target}" if isinstance(target, str) else f"broker {target}"
         if target == COORDINATION:
             name = "the coordination server"
@@ -149,21 +151,26 @@ class FaultInjector:
             state = self._brokers.log.model.state
             do = "brokerdemo status" if state.is_like_kafka and state.damages else f"brokerdemo restart {target}"
             raise ClusterError(Code.CONFLICT, f"{name} is already dead", "", do)
-        if kind == "pause" and process.paused and self.pause_of(target) is not None:
+        if kind is Pause and process.paused and self.pause_of(target) is not None:
             raise ClusterError(Code.CONFLICT, f"{name} is already paused", "", f"brokerdemo resume {target}")
 
     def _describe(
-        self, target: Target, targets: Sequence[Target], kind: str, signum: signal.Signals | None, state: State
+        self,
+        target: Target,
+        targets: Sequence[Target],
+        kind: type[FaultKind],
+        signum: signal.Signals | None,
+        state: State,
     ) -> ev.FaultInjected:
         """Return the event for a fault. The caller fills in its id and its time."""
         fields = ev.FaultInjected(
-            event="fault_injected", fault="", kind=kind, target=target, pid=self._child(target).pid
+            event="fault_injected", fault="", kind=kind.kind, target=target, pid=self._child(target).pid
         )
         if signum is not None:
             fields["signal"] = signum.name.removeprefix("SIG")
         granted_ms = None if isinstance(target, str) else state.broker(target).session_timeout_ms
         fields["session_timeout_ms"] = granted_ms or self._session_timeout_ms
-        fields["checks_partitions"] = kind != "request"
+        fields["checks_partitions"] = kind.checks_partitions
         fields["counts_acks"] = self._brokers.forks.ack_tables.are_complete
         fields["conditions"] = {
             "cpus": os.cpu_count(),
@@ -180,10 +187,9 @@ class FaultInjector:
         if child is None or child.expected_end or child.asked_to_stop or broker.disk_faults or self._brokers.stopping:
             return
         if not any(
-            fault.injected.get("pid") == child.pid and ends_process(fault.injected)
-            for fault in self._model.faults.values()
+            fault.injected.get("pid") == child.pid and fault.kind.ends_process for fault in self._model.faults.values()
         ):
-            self.inject([target], "exit", None, t0_ns=t0_ns, fields={target: cause})
+            self.inject([target], Exit, None, t0_ns=t0_ns, fields={target: cause})
 
     def note_deletion(self, broker: int, znode: str, t0_ns: int, earlier: list[BaseEvent], epoch: int | None) -> None:
         """Record a fault for a znode of `broker` that a client has deleted: `/workers/<id>` or `/master`.
@@ -194,7 +200,7 @@ class FaultInjector:
         state = self._model.state_before(t0_ns)
         if epoch is not None:
             state.controller, state.partitions = Leadership(broker, epoch), {}  # no partition is affected
-        event = self._describe(broker, [broker], "delete", None, state)
+        event = self._describe(broker, [broker], Deletion, None, state)
         event.pop("registered", None)
         event |= {"fault": self._model.new_fault_ids(1)[0], "t_ns": t0_ns, "znode": znode, "earlier": earlier}
         self._prober.watch(event["fault"], t0_ns)
@@ -233,7 +239,7 @@ class FaultInjector:
         either sent one, or its session has expired and the controller has reported that.
         """
         await trio.sleep(self.session_timeout_ms / 2000)
-        while "disk" in fault.injected and isinstance(fault.target, int) and fault.failover.is_own:
+        while isinstance(fault.kind, DiskFault) and isinstance(fault.target, int) and fault.failover.is_own:
             broker = self._model.state.broker(fault.target)
             if not (broker.is_fenced and broker.is_registered):
                 break
@@ -245,7 +251,12 @@ class FaultInjector:
     # --- network and disk faults
 
     async def begin(
-        self, kind: str, fields: Mapping[Target, FaultCause], for_ms: int | None = None, *, as_one: bool = False
+        self,
+        kind: type[FaultKind],
+        fields: Mapping[Target, FaultCause],
+        for_ms: int | None = None,
+        *,
+        as_one: bool = False,
     ) -> list[Fault]:
         """Inject a network or disk fault into each target in `fields`, and wait until the faults are in effect.
 
@@ -294,7 +305,7 @@ class FaultInjector:
     async def _announce(self, changed: list[ev.FaultInjected]) -> None:
         for part in {kind_of(event).part for event in changed}:
             present = [event for event in self.present if kind_of(event).part == part]
-            if part == "disk":
+            if part == DiskFault.part:
                 rows: Mapping[Target, Any] = {event["target"]: event["disk"] for event in present}
             else:
                 ports: dict[Target, list[int]] = {b.broker_id: [b.port] for b in self._brokers.by_id.values()}
@@ -305,7 +316,7 @@ class FaultInjector:
 
     def pause_of(self, target: Target) -> ev.FaultInjected | None:
         """Return the fault that has paused a process, or None if it is not paused."""
-        return next(filter(is_signal, self._model.state.faults.of(target)), None)
+        return next((fault for fault in self._model.state.faults.of(target) if kind_of(fault).pauses), None)
 
     def resume(self, target: Target, only: str | None = None) -> ev.FaultInjected | None:
         """Send SIGCONT to a paused process. Return the fault that paused it, or None if nothing was resumed.

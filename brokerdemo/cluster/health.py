@@ -6,7 +6,8 @@ from brokerdemo.cluster.status_model import as_model as as_model
 from brokerdemo.cluster.status_model import removed_brokers, topics_as_model
 from brokerdemo.common.events import JSON, in_display_order, partition_name
 from brokerdemo.common.topic_partition import TopicPartition
-from brokerdemo.observe.fault_kinds import LOSE_DISK, are_cut, without_further_parts
+from brokerdemo.faults.active import are_cut, without_further_parts
+from brokerdemo.faults.kinds import LoseDisk
 from brokerdemo.observe.model.entities import (
     LastLeader,
     lagging_among,
@@ -123,7 +124,7 @@ def _elect_command(partitions: Sequence[str]) -> str:
 def _advice_for_kafkas_election(offline: t.Offline, last_leader: LastLeader) -> Iterator[str]:
     """Yield what the last leader's election would destroy, and which broker an unclean election would choose."""
     if last_leader.damage:
-        damage = "has lost its disk" if last_leader.damage == LOSE_DISK else "has had a power cut"
+        damage = "has lost its disk" if last_leader.damage == LoseDisk.key else "has had a power cut"
         yield f"  broker {last_leader.broker} {damage}: if it is elected, the other replicas delete what it has lost"
         yield f"  to keep what they have, start them and elect one of them while broker {last_leader.broker} is down"
     by_replicas = zip(offline.candidates, offline.electable, strict=True)

@@ -8,8 +8,11 @@ from dataclasses import dataclass, fields
 from enum import Enum, auto
 from typing import Any, ClassVar, Final, NamedTuple, Self
 
+from brokerdemo.common.bounds import Bounds
+from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.process_names import process_name
 
+DELAY: Final = Bounds(1, 60_000, "the delay")
 BOTH, OUT, IN = "both", "out", "in"
 """The directions of a network fault, seen from its target."""
 
@@ -28,7 +31,7 @@ SIGNALS: Final = {"KILL": Effect.DIES, "TERM": Effect.SHUTS_DOWN, "INT": Effect.
 
 
 class ControlRequest(NamedTuple):
-    """A request on the control socket, without its target."""
+    """A request on the control socket."""
 
     verb: str
     arguments: Mapping[str, Any]
@@ -59,6 +62,12 @@ class FaultKind:
     """Its name in thresholds, such as `writable_ms{kill}`, in tables and in `soak`. Kinds may share one."""
     method: ClassVar[str] = ""
     """The method of `Cluster` that injects it. It is empty if the fault is only observed."""
+
+    # --- how it is requested
+    parameters: ClassVar[tuple[str, ...]] = ()
+    """The fields that the request `inject` may set. The supervisor fills in the others."""
+    example: ClassVar[str] = ""
+    """A command that injects it, for the error about an invalid parameter."""
 
     # --- what it needs of a cluster
     need: ClassVar[str] = ""
@@ -94,11 +103,14 @@ class FaultKind:
     """True if it is in effect until it is healed. A kill acts only once, even though the process stays down."""
     is_instant: ClassVar[bool] = False
     """True if it is recorded as healed at the instant at which it is injected, because it leaves nothing to undo."""
+    checks_partitions: ClassVar[bool] = True
+    """True if the partitions are checked after it, which dates the moments of the recovery."""
     is_silent: ClassVar[bool] = False
     """True if its target stops responding, but leaves its connections open."""
     expects_failover: ClassVar[bool] = False
     """True if a scenario injects it in order to measure a failover."""
     destroys_records: ClassVar[bool] = False
+    """True if records can be lost by it, so that a scenario may not inject it into a cluster that has a user's."""
     is_soaked: ClassVar[bool] = False
     """True if `soak` can choose it: the cluster takes writes again while one leader has this fault."""
 
@@ -116,7 +128,33 @@ class FaultKind:
     @classmethod
     def request(cls, **arguments: Any) -> ControlRequest:
         """Return the request that injects it, and replies without waiting for a failover."""
-        return ControlRequest(cls.kind, arguments)
+        given = {name: value for name, value in arguments.items() if value is not None}
+        common = {name: value for name, value in given.items() if name in ("targets", "peers", "one_way", "for_ms")}
+        parameters = {name: value for name, value in given.items() if name not in common}
+        return ControlRequest("inject", {"kind": cls.key, **common, "parameters": parameters})
+
+    @classmethod
+    def from_request(cls, parameters: Mapping[str, Any]) -> Self:
+        """Take the parameters from the request `inject`. Raise ClusterError (USAGE) if they are invalid."""
+        if unknown := sorted(parameters.keys() - cls.parameters):
+            raise ClusterError(Code.USAGE, f"{cls.key} takes no {', '.join(unknown)}", "", cls.example)
+        fault = cls(**parameters)
+        fault.check()
+        return fault
+
+    def check(self) -> None:
+        """Raise ClusterError (USAGE) if a parameter is invalid."""
+
+    def _check_ms(self, name: str, bounds: Bounds) -> None:
+        if type(value := getattr(self, name)) is not int:
+            raise ClusterError(Code.USAGE, f"{self.key}: {name}={value!r} is not a whole number", "", self.example)
+        if value == 0 < bounds.least:  # the default
+            raise ClusterError(Code.USAGE, f"{self.key} needs {bounds.what}", "", self.example)
+        bounds.check(name, value)
+
+    def details(self) -> dict[str, Any]:
+        """Return the fields in which its `fault_injected` event has the parameters."""
+        return {name: getattr(self, name) for name in self.parameters}
 
     def text(self, template: str, target: object) -> str:
         """Fill in one of its texts."""
@@ -216,7 +254,7 @@ class LinkFault(FaultKind):
     """A fault of the links between the target and its `peers`."""
 
     peers: Sequence[int | str] = ()
-    """The other ends. In a request, these are target expressions, and none stands for all processes and clients."""
+    """The other ends: broker ids, coordination servers, `clients` or `client:ID`."""
     direction: str = BOTH
 
     need = part = "network"
@@ -240,11 +278,17 @@ class DiskFault(FaultKind):
 
     kind = group = method = need = part = "disk"
     affects_link_or_disk = is_lasting = True
-    caption = "{name} of {who}"
+    caption, example = "{name} of {who}", "brokerdemo disk --help"
+    summary: ClassVar[str]
+    """What it does, for the help of the command `disk`."""
 
     @classmethod
-    def request(cls, **arguments: Any) -> ControlRequest:
-        return ControlRequest(cls.kind, {"kind": cls.key.removeprefix("disk "), **arguments})
+    def word(cls) -> str:
+        """Return its name in the command `disk`, such as `full`."""
+        return cls.key.removeprefix("disk ")
+
+    def details(self) -> dict[str, Any]:
+        return {"disk": {"kind": self.word(), "delay_ms": 0, **super().details()}}
 
     @property
     def slows_records(self) -> bool:

@@ -9,8 +9,12 @@ from dataclasses import dataclass
 from functools import cache
 from typing import Any, ClassVar, Final
 
+from brokerdemo.common.bounds import Bounds
+from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.common.plurals import listed
 from brokerdemo.faults.base import (
     BOTH,
+    DELAY,
     IN,
     OUT,
     SIGNALS,
@@ -101,6 +105,7 @@ class Slow(LinkFault):
     jitter_ms: int = 0
 
     key = kind = group = method = state = "slow"
+    parameters, example = ("delay_ms", "jitter_ms"), "brokerdemo slow 1 2 50ms"
     name = label = "slow link"
     happens = "get[s|] slow links"
     sentences = frozendict(
@@ -111,6 +116,10 @@ class Slow(LinkFault):
         }
     )
     button = Button("Slow network", "every message comes 200 ms late", {"delay_ms": 200})
+
+    def check(self) -> None:
+        self._check_ms("delay_ms", DELAY)
+        self._check_ms("jitter_ms", Bounds(0, self.delay_ms, "the jitter"))
 
     def _words(self) -> dict[str, object]:
         return super()._words() | {"jitter": f" ± {self.jitter_ms}" if self.jitter_ms else ""}
@@ -138,9 +147,14 @@ class SlowDisk(DiskFault):
     delay_ms: int = 0
 
     key = label = "disk slow"
+    parameters, example = ("delay_ms",), "brokerdemo disk 2 slow 200ms"
+    summary = "delays each write until `heal`"
     name, state, happens = "slow disk", "slow", "get[s|] slow disks"
     sentence = "the disk of {who} is slow by {delay_ms} ms"
     button = Button("Slow disk", "every write takes 200 ms longer", {"delay_ms": 200})
+
+    def check(self) -> None:
+        self._check_ms("delay_ms", DELAY)
 
     @property
     def round_trip_ms(self) -> int:
@@ -151,6 +165,7 @@ class FullDisk(DiskFault):
     """A disk on which every write fails with ENOSPC."""
 
     key = label = "disk full"
+    summary = "fails each write with ENOSPC until `heal`"
     name, state, happens = "full disk", "full", "get[s|] full disks"
     sentence = "the disk of {who} is full"
     button = Button("Full disk", "it can store nothing more")
@@ -161,6 +176,7 @@ class FailingDisk(DiskFault):
     """A disk on which every write fails with EIO."""
 
     key, label = "disk failing", "disk fails"
+    summary = "fails each write with EIO until `heal`"
     name, state, happens = "failing disk", "failing", "get[s|] failing disks"
     sentence = "the disk of {who} is failing"
     button = Button("Failing disk", "writes end with an error")
@@ -176,7 +192,7 @@ class RequestFault(ProcessFault):
     key = kind = group = "request"
     method, need = "on", "requests"
     name, state, caption = "request fault", "triggered", "{name} of {who}"
-    is_instant = True
+    is_instant, checks_partitions = True, False
 
 
 # --- kills that damage a broker's data
@@ -249,6 +265,21 @@ class Deletion(ProcessFault):
 
 GROUPS: Final = tuple(dict.fromkeys(kind.group for kind in KINDS.values() if kind.group))
 """The names by which thresholds and tables group faults."""
+DAMAGES: Final = {key: kind for key, kind in KINDS.items() if issubclass(kind, Damage)}
+
+
+def class_named(key: str) -> type[FaultKind]:
+    """Return the kind of fault that a user has named. Raise ClusterError (USAGE) if none can be injected so."""
+    known = [name for name, kind in KINDS.items() if kind.method and kind is not RequestFault]  # `on` arms that
+    if key not in known:
+        similar = [name for name in known if name.partition(" ")[0] == key.partition(" ")[0]]
+        raise ClusterError(Code.USAGE, f"{key!r} is not a kind of fault", f"use {listed(similar or known, 'or')}")
+    return KINDS[key]
+
+
+def damage_of(*, lose_disk: bool, power_cut: bool) -> str | None:
+    """Return the `damage` field for a kill with these options. A lost disk takes precedence over a power cut."""
+    return LoseDisk.key if lose_disk else PowerCut.key if power_cut else None
 
 
 def kind_of(fault: Mapping[str, Any]) -> FaultKind:

@@ -11,7 +11,7 @@ from brokerdemo.observe.metrics import BUILT_IN, Value
 from brokerdemo.testing.harness.observation.view import View
 from brokerdemo.testing.harness.observation.waiting import Event
 
-DISTURBANCES: Final = frozenset({"kill", "pause", "cut", "slow", "disk", "restart", "add", "remove"})
+DISTURBANCES: Final = frozenset({"kill", "pause", "inject", "restart", "add", "remove"})
 """The requests from which `balanced_ms` counts."""
 
 

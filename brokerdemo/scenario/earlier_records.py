@@ -11,6 +11,7 @@ from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.events import UNCLEAN_ELECTIONS
 from brokerdemo.common.internal_topics import PROBER_TOPIC
 from brokerdemo.common.plurals import some
+from brokerdemo.faults.kinds import KINDS
 from brokerdemo.kafka.api.list_offsets import LATEST
 from brokerdemo.kafka.client.admin import connected
 from brokerdemo.kafka.client.client_config import parse_bootstrap
@@ -56,8 +57,8 @@ def check(call: verbs.Call[Any], topics: Sequence[str]) -> None:
 def _destructive_action(call: verbs.Call[Any]) -> tuple[str, str]:
     """Return how a request can destroy records, or "" if it cannot, and whether in `cluster` or in `topic:NAME`."""
     match call.verb, call.arguments:
-        case "kill", {"damage": str(damage)} if damage:
-            return f"kill --{damage}", "cluster"
+        case ("kill", {"damage": key}) | ("inject", {"kind": key}) if key in KINDS and KINDS[key].destroys_records:
+            return f"a {KINDS[key].name}", "cluster"
         case "restart", {"clean": True}:
             return "restart --clean", "cluster"
         case "topics_delete", {"name": name}:

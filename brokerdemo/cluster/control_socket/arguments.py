@@ -1,11 +1,9 @@
 """Checks the arguments of a request against the annotations of its method."""
 
 from collections.abc import Callable, Mapping, Sequence
-from math import inf
 from types import NoneType
-from typing import Annotated, Any, NamedTuple, TypeAliasType, Union, get_args, get_origin
+from typing import Annotated, Any, TypeAliasType, Union, get_args, get_origin
 
-from brokerdemo.common.durations import format_ms
 from brokerdemo.common.errors import ClusterError, Code
 
 _JSON_TYPES: dict[object, tuple[tuple[type, ...], str]] = {
@@ -17,23 +15,6 @@ _JSON_TYPES: dict[object, tuple[tuple[type, ...], str]] = {
     Mapping: ((dict,), "a JSON object"),
 }
 """For each annotation, the types of the JSON values that it accepts, and their description."""
-
-
-class Bounds(NamedTuple):
-    """The range of a number, or of an array's length. `what` names an argument whose values come from users."""
-
-    least: int = 0
-    most: float = inf
-    what: str = ""
-
-    def check(self, name: str, value: Any) -> None:
-        """Raise ClusterError (USAGE) if the argument `name` is out of this range."""
-        number = len(value) if isinstance(value, list) else value
-        if not self.least <= number <= self.most:
-            show = format_ms if name.endswith("_ms") and isinstance(number, int) else "{:,}".format
-            what = f"{self.what or name} is out of bounds: {show(number)}"
-            upper = "or more" if self.most == inf else f"to {show(int(self.most))}"
-            raise ClusterError(Code.USAGE, what, f"it may be {show(self.least)} {upper}")
 
 
 def check_arguments(verb: str, method: Callable[..., object], arguments: Mapping[str, Any]) -> None:

@@ -11,9 +11,10 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Annotated, Any, Concatenate, Protocol
 
 lazy from brokerdemo.cluster import replies
-lazy from brokerdemo.cluster.control_socket.arguments import Bounds
 lazy from brokerdemo.cluster.up_options import BROKERS_MAX, LOAD_PER_S_MAX
+lazy from brokerdemo.common.bounds import Bounds
 lazy from brokerdemo.common.event_types import RecordsChecked
+lazy from brokerdemo.faults.kinds import class_named
 lazy from brokerdemo.observe.fault_report import FaultReport, IncidentReport, StopReport
 
 RF_MAX = (1 << 15) - 1
@@ -25,7 +26,6 @@ type Since = Whole | str | None
 """A `seq` for the events after it, 0 for all events in memory, or `last-fault`."""
 type Ms = Annotated[float, Bounds()] | None
 type Duration = Annotated[int, Bounds(0, 3_600_000, "the duration")] | None
-type Delay = Annotated[int, Bounds(1, 60_000, "the delay")]
 type Pid = Annotated[int, Bounds(2, (1 << 31) - 1)]
 type BrokerCount = Annotated[int, Bounds(1, BROKERS_MAX, "the number of brokers")]
 type PartitionCount = Annotated[int, Bounds(1, what="the number of partitions")]
@@ -110,16 +110,11 @@ class AnySupervisor(Lifecycle, Faults, Events, Admin, Protocol):
 class LocalSupervisor(AnySupervisor, Protocol):
     """The requests that need a cluster's own processes and znodes. The supervisor of an external one refuses them."""
 
-    # These three reply once the fault is in effect. `peers` are the other ends of the links, by default all processes.
-    async def cut(
-        self, *, targets: Targets, peers: Targets | None = None, one_way: bool = False, for_ms: Duration = None
-    ) -> replies.FaultsReply: ...
-    async def slow(
-        self, *, targets: Targets, peers: Targets | None = None, one_way: bool = False, for_ms: Duration = None,
-        delay_ms: Delay, jitter_ms: int | None = None,
-    ) -> replies.FaultsReply: ...
-    async def disk(
-        self, *, targets: Targets, kind: str, delay_ms: Delay | None = None, for_ms: Duration = None
+    # Injects a fault of links or a disk, whose `kind` is a key in `faults/kinds.py`, and replies once it is in effect.
+    # `peers` are the other ends of the links, by default all processes.
+    async def inject(
+        self, *, kind: str, targets: Targets, peers: Targets | None = None, one_way: bool = False,
+        parameters: Mapping[str, Any] | None = None, for_ms: Duration = None,
     ) -> replies.FaultsReply: ...
     async def on(
         self, *, at: str, group: str = "", client: str = "", times: Whole = 1, pid: Pid | None = None
@@ -188,6 +183,11 @@ timeline, incident, stop_report = _verb(_S.timeline), _verb(_S.incident), _verb(
 topics_create, topics_list, topics_delete = _verb(_S.topics_create), _verb(_S.topics_list), _verb(_S.topics_delete)
 topics_describe, topics_rebalance = _verb(_S.topics_describe), _verb(_S.topics_rebalance)
 config_get, config_set = _verb(_S.config_get), _verb(_S.config_set)
-cut, slow, disk, on, strikes = _verb(_S.cut), _verb(_S.slow), _verb(_S.disk), _verb(_S.on), _verb(_S.strikes)
+inject, on, strikes = _verb(_S.inject), _verb(_S.on), _verb(_S.strikes)
 add, remove, targets, acks = _verb(_S.add), _verb(_S.remove), _verb(_S.targets), _verb(_S.acks)
 sample, traffic, agenda, obstacle = _verb(_S.sample), _verb(_S.traffic), _verb(_S.agenda), _verb(_S.obstacle)
+
+
+def fault(name: str, /, kind: str | None = None, **arguments: Any) -> Call[replies.FaultsReply]:
+    """Return the request for a kind of fault, such as `cut`, `power-cut`, or `disk` with the `kind` `full`."""
+    return Call(*class_named(f"{name} {kind}" if kind else name).request(**arguments))

@@ -37,16 +37,17 @@ from brokerdemo.cluster.external.witness import LivenessProbe
 from brokerdemo.cluster.replies import RestartedBroker
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.event_types import FaultInjected, ProcessExited
+from brokerdemo.common.process_names import processes_name
+from brokerdemo.faults.kinds import Kill, Pause, Terminate
 from brokerdemo.kafka.client.admin import AdminClient
 from brokerdemo.observe.broker_stops import StopAction
-from brokerdemo.observe.fault_kinds import processes_name
 from brokerdemo.observe.model.cluster_model import roles_of
 from brokerdemo.observe.model.fault import Fault, healed_event
 
 POLL_S = 0.025
 CHECK_ABSENCE_S = 0.25
 _STOPPED_BY_RUN = (Phase.STOPPING, Phase.STOPPED, Phase.PAUSED, Phase.STARTING)
-_FAULTS = {"kill": ("kill", "KILL"), "stop": ("kill", "TERM"), "pause": ("pause", "STOP")}
+_FAULTS = {"kill": (Kill, "KILL"), "stop": (Terminate, "TERM"), "pause": (Pause, "STOP")}
 """The kind and the signal of the fault that each command stands for."""
 
 
@@ -343,7 +344,7 @@ class BrokerControl:
             injected: FaultInjected = {
                 "event": "fault_injected",
                 "fault": fault_id,
-                "kind": kind,
+                "kind": kind.kind,
                 "signal": signal,
                 "session_timeout_ms": self.session_timeout_ms,
                 "target": broker,
@@ -353,7 +354,7 @@ class BrokerControl:
             if len(ids) > 1:
                 injected["injected_with"] = ids
             self._log.emit(injected)
-            if kind == "pause":
+            if kind is Pause:
                 self._pauses[broker] = injected
         return [model.fault(fault_id) for fault_id in ids]
 

@@ -8,8 +8,8 @@ from brokerdemo.cluster.external.guards import Reading
 from brokerdemo.cluster.external.stop_log import DatedStop
 from brokerdemo.common.internal_topics import INTERNAL_TOPICS
 from brokerdemo.common.plurals import plural, some
+from brokerdemo.common.process_names import processes_name
 from brokerdemo.observe import broker_stops
-from brokerdemo.observe.fault_kinds import processes_name
 
 _SHARED = "a stop that would block other people's topics is refused; a kill or pause still stalls them"
 _DEDICATED = "a stop may block any topic, and settings apply to the whole cluster"

@@ -26,9 +26,9 @@ from brokerdemo.cluster.up_options import TopicSpec
 from brokerdemo.common.errors import ClusterError
 from brokerdemo.common.internal_topics import PROBER_TOPIC
 from brokerdemo.common.plurals import listed, plural, some
+from brokerdemo.common.process_names import processes_name
 from brokerdemo.kafka.api.metadata import ALTER_CONFIGS, DELETE, NOT_ASKED, READ, WRITE
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
-from brokerdemo.observe.fault_kinds import processes_name
 from brokerdemo.observe.model.settings import MIN_ISR
 
 SCHEMA = "brokerdemo.dry_run/1"

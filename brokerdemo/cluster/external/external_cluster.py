@@ -32,11 +32,11 @@ from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.event_types import BaseEvent
 from brokerdemo.common.internal_topics import OFFSETS_TOPIC
 from brokerdemo.common.plurals import some
+from brokerdemo.common.process_names import processes_are, processes_name
 from brokerdemo.kafka.client.admin import AdminClient
 from brokerdemo.kafka.client.connection import ON_THROTTLE
 from brokerdemo.kafka.client.undo import Settings
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
-from brokerdemo.observe.fault_kinds import processes_are, processes_name
 from brokerdemo.observe.model.cluster_model import Update
 from brokerdemo.observe.model.settings import MIN_ISR
 

@@ -12,8 +12,8 @@ from typing import Final, NamedTuple
 
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.plurals import plural, some
+from brokerdemo.common.process_names import processes_are, processes_name
 from brokerdemo.common.topic_partition import TopicPartition
-from brokerdemo.observe.fault_kinds import processes_are, processes_name
 from brokerdemo.observe.model.entities import Partition
 from brokerdemo.observe.model.settings import MIN_ISR
 

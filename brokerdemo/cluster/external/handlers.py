@@ -20,7 +20,7 @@ from brokerdemo.cluster.external import guards
 from brokerdemo.cluster.external.brokers import for_all
 from brokerdemo.cluster.external.commands import only_here
 from brokerdemo.cluster.external.external_cluster import ExternalCluster, not_a_broker, unfit
-from brokerdemo.cluster.external.requirements import NEED_OF_METHOD, ONLY_HERE
+from brokerdemo.cluster.external.requirements import ONLY_HERE
 from brokerdemo.cluster.kafka_admin import KafkaAdmin, ms_since
 from brokerdemo.cluster.prober.producer import CHECK_WITHIN_MS
 from brokerdemo.cluster.replies import (
@@ -44,6 +44,7 @@ from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.event_types import RecordsChecked
 from brokerdemo.common.internal_topics import INTERNAL_TOPICS, PROBER_TOPIC
 from brokerdemo.common.plurals import some
+from brokerdemo.faults.kinds import KINDS, Pause
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.observe.broker_stops import StopAction
 from brokerdemo.observe.model.entities import BrokerState
@@ -55,7 +56,8 @@ async def execute(name: str, cluster: ExternalCluster, request: Request) -> obje
     """Serve a request, or refuse it. Convert a KafkaError to a ClusterError."""
     call = request.call
     if not hasattr(AnySupervisor, call.declaration.__name__):
-        raise only_here(ONLY_HERE.get(NEED_OF_METHOD.get(call.verb, ""), f"the request {call.verb}"))
+        kinds = [kind for kind in KINDS.values() if kind.key == call.arguments.get("kind") or kind.method == call.verb]
+        raise only_here(ONLY_HERE.get(kinds[0].need if kinds else "", f"the request {call.verb}"))
     try:
         return await call.run_on(ExternalRequests(name, cluster, request))
     except KafkaError as error:
@@ -173,7 +175,7 @@ class ExternalRequests(DrillAdmin, EventRequests, AnySupervisor):
     async def pause(
         self, *, targets: Targets, for_ms: Duration = None, wait: bool = False, within_ms: Ms = None
     ) -> FaultsReply:
-        self.cluster.options.need("pause", "resume")
+        self.cluster.options.need(*Pause.commands)
         return await self._inject("pause", targets, for_ms, within_ms, wait=wait)
 
     async def _inject(

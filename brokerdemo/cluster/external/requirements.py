@@ -63,23 +63,6 @@ CONTROLLER: Final = "controller"
 NEEDS: Final = (*_COMMANDS, CONTROLLER, *_DECLARABLE)
 """The values that `@scenario(needs=...)` accepts."""
 
-NEED_OF_METHOD: Final = {
-    "kill": "kill",
-    "kill_together": "kill",
-    "terminate": "terminate",
-    "restart": "restart",
-    "pause": "pause",
-    "paused": "pause",
-    "cut": "network",
-    "slow": "network",
-    "disk": "disk",
-    "on": "requests",
-    "watch": REQUEST_LOGS,
-    "add_broker": "resize",
-    "remove_broker": "resize",
-}
-"""What each method of `Cluster` needs, and so does a request of the control socket that has its name."""
-
 
 def why_impossible(needs: Collection[str], elsewhere: ExternalOptions) -> ClusterError | None:
     """Return the error that explains why a scenario with these needs cannot run on this external cluster, or None."""

@@ -56,7 +56,8 @@ from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.event_types import GivenUp, RecordsGivenUp, is_a
 from brokerdemo.common.events import describe_given_up, in_display_order
 from brokerdemo.common.plurals import some
-from brokerdemo.observe.fault_kinds import processes_name
+from brokerdemo.common.process_names import processes_name
+from brokerdemo.faults.kinds import Restart
 from brokerdemo.observe.model.remedies import moves_due
 from brokerdemo.observe.model.stop import Stop
 from brokerdemo.observe.statements.conditions import grouped, would_block
@@ -288,7 +289,7 @@ class _Restart:
         """Restart a coordination server: kill it and wait for the automatic restart, or start it if it is down."""
         fault = None
         if server.alive:
-            (fault,) = self.context.faults.inject([server.name], "restart", signal.SIGKILL)
+            (fault,) = self.context.faults.inject([server.name], Restart, signal.SIGKILL)
             unmet = await wait_recovered(self.context, [fault], self.request.timeout(self.within_ms))
             report = self.context.model.report(fault)
             if unmet:

@@ -1,4 +1,4 @@
-"""The requests about faults: `kill`, `pause`, `resume`, `cut`, `slow`, `disk` and `heal`.
+"""The requests about faults: `kill`, `pause`, `resume`, `inject` and `heal`.
 
 Each method replies once its effect has been observed, not when the signal is sent. Each end of a link is a target
 expression or `clients`. If the second end is omitted, the target is cut off from everybody.
@@ -6,9 +6,10 @@ expression or `clients`. If the second end is omitted, the target is cut off fro
 
 import shlex
 import time
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 from functools import partial
+from typing import Any, cast
 
 import trio
 
@@ -16,7 +17,6 @@ import coordination
 from brokerdemo.cluster import obstacles
 from brokerdemo.cluster.cluster_state import ClusterState
 from brokerdemo.cluster.context import ClusterContext
-from brokerdemo.cluster.control_socket.arguments import Bounds
 from brokerdemo.cluster.control_socket.verbs import Duration, Ms, Targets
 from brokerdemo.cluster.fault_injection import SIGNALS
 from brokerdemo.cluster.lost_records import reporting_losses
@@ -24,15 +24,17 @@ from brokerdemo.cluster.operations.base import Operations
 from brokerdemo.cluster.operations.conditions import not_recovered, wait_recovered
 from brokerdemo.cluster.operations.status import degraded
 from brokerdemo.cluster.processes.broker_processes import LocalBroker
-from brokerdemo.cluster.processes.fault_table import BOTH, CLIENTS, IN, OUT, is_client_end
+from brokerdemo.cluster.processes.fault_table import CLIENTS, is_client_end
 from brokerdemo.cluster.replies import FaultsReply, HealReply, Reregistered, ResumeReply, TargetsReply
 from brokerdemo.cluster.targets import ELECTION_S, Target, VacantRoleError, as_list, brokers_among, parse
 from brokerdemo.cluster.waiting import Timeout, retry, wait_until
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.event_types import FaultCause
 from brokerdemo.common.plurals import some
+from brokerdemo.faults.active import lasting_fault
+from brokerdemo.faults.base import BOTH, IN, OUT, DiskFault, LinkFault
+from brokerdemo.faults.kinds import DAMAGES, Kill, Pause, class_named
 from brokerdemo.kafka.client_ids import is_internal_client
-from brokerdemo.observe.fault_kinds import KINDS, LOSE_DISK, POWER_CUT, lasting_fault
 from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.observe.model.fault import Fault
 
@@ -60,13 +62,9 @@ class FaultRequests(Operations):
             raise ClusterError(
                 Code.USAGE, f"{name} is not a signal for kill", f"use {', '.join(SIGNALS)}", "brokerdemo kill 3"
             )
-        if damage and damage not in (LOSE_DISK, POWER_CUT):
-            raise ClusterError(
-                Code.USAGE,
-                f"{damage!r} is not a kind of damage",
-                f"use {LOSE_DISK} or {POWER_CUT}",
-                "brokerdemo kill 3",
-            )
+        if damage and damage not in DAMAGES:
+            why = f"use {' or '.join(DAMAGES)}"
+            raise ClusterError(Code.USAGE, f"{damage!r} is not a kind of damage", why, "brokerdemo kill 3")
         if damage and name != "KILL":
             raise ClusterError(
                 Code.USAGE,
@@ -79,7 +77,7 @@ class FaultRequests(Operations):
         if damage:
             faults = await _kill_with_damage(context, found, state, damage)
         else:
-            faults = context.faults.inject(found, "pause" if name == "STOP" else "kill", SIGNALS[name])
+            faults = context.faults.inject(found, Pause if name == "STOP" else Kill, SIGNALS[name])
             if outage_ms:
                 for broker in brokers_among(found):
                     context.brokers.by_id[broker].delay_failover(outage_ms)
@@ -91,7 +89,7 @@ class FaultRequests(Operations):
         context = self.context
         await context.sampler.before_fault()
         found, _state = await _find_live(context, targets)
-        faults = context.faults.inject(found, "pause", SIGNALS["STOP"], for_ms=for_ms)
+        faults = context.faults.inject(found, Pause, SIGNALS["STOP"], for_ms=for_ms)
         if for_ms is not None:
             for target, fault in zip(found, faults, strict=True):
                 # Use the supervisor's nursery, so that the pause ends even if the client disconnects.
@@ -138,41 +136,30 @@ class FaultRequests(Operations):
             raise unmet.error(what, "brokerdemo events --since last-fault", result=result)
         return result
 
-    async def cut(
-        self, *, targets: Targets, peers: Targets | None = None, one_way: bool = False, for_ms: Duration = None
-    ) -> FaultsReply:
-        return await _begin_on_links(self.context, "cut", targets, peers, {}, for_ms, one_way=one_way)
-
-    async def slow(
+    async def inject(
         self,
         *,
+        kind: str,
         targets: Targets,
         peers: Targets | None = None,
         one_way: bool = False,
+        parameters: Mapping[str, Any] | None = None,
         for_ms: Duration = None,
-        delay_ms: int,
-        jitter_ms: int | None = None,
     ) -> FaultsReply:
-        fields: FaultCause = {"delay_ms": delay_ms, "jitter_ms": jitter_ms or 0}
-        Bounds(0, delay_ms, "the jitter").check("jitter_ms", fields["jitter_ms"])
-        return await _begin_on_links(self.context, "slow", targets, peers, fields, for_ms, one_way=one_way)
-
-    async def disk(
-        self, *, targets: Targets, kind: str, delay_ms: int | None = None, for_ms: Duration = None
-    ) -> FaultsReply:
-        context = self.context
-        if f"disk {kind}" not in KINDS or (kind == "slow") != (delay_ms is not None):
-            raise ClusterError(
-                Code.USAGE,
-                "a disk fault must be slow (with a delay), full or failing",
-                f"kind {kind!r}, delay_ms {delay_ms}",
-                "brokerdemo disk 2 slow 200ms",
-            )
+        context, fault = self.context, class_named(kind).from_request(parameters or {})
+        if not isinstance(fault, LinkFault) and (peers is not None or one_way):
+            raise ClusterError(Code.USAGE, f"{kind} takes no peers or one_way", "it is not a fault of links")
+        if not fault.is_lasting and for_ms is not None:
+            raise ClusterError(Code.USAGE, f"{kind} takes no duration", "it acts once, and is not healed")
         await context.sampler.before_fault()
-        found, _state = await _find_targets(context, targets)
-        fields: FaultCause = {"disk": {"kind": kind, "delay_ms": delay_ms or 0}}
-        faults = await context.faults.begin("disk", dict.fromkeys(found, fields), for_ms)
-        return {"faults": _reports(context, faults)}
+        match fault:
+            case LinkFault():
+                return await _begin_on_links(context, fault, targets, peers, for_ms, one_way=one_way)
+            case DiskFault():
+                found, _state = await _find_targets(context, targets)
+                fields = dict.fromkeys(found, cast("FaultCause", fault.details()))
+                return {"faults": _reports(context, await context.faults.begin(type(fault), fields, for_ms))}
+        raise ClusterError(Code.USAGE, f"{kind} is not a fault of links or a disk", f"use the request {fault.kind}")
 
     async def heal(self, *, faults: Targets | None = None, broker: int | None = None) -> HealReply:
         context = self.context
@@ -228,12 +215,12 @@ async def _kill_with_damage(
         )
     async with context.brokers.changing(ids, "kill", context.faults.session_timeout_ms / 1000) as brokers:
         fields = {target: FaultCause(damage=damage) for target in targets}
-        faults = context.faults.inject(targets, "kill", SIGNALS["KILL"], fields=fields)
+        faults = context.faults.inject(targets, DAMAGES[damage], SIGNALS["KILL"], fields=fields)
         with trio.CancelScope(shield=True):  # a client that disconnects must not leave the damage half done
             for broker in brokers:
                 assert broker.child is not None
                 await broker.child.wait_reaped()
-            async with reporting_losses(context.brokers, ids, state, f"the {KINDS[damage].name}"):
+            async with reporting_losses(context.brokers, ids, state, f"the {DAMAGES[damage].name}"):
                 for broker in brokers:
                     await broker.damage_data(damage)
     return faults
@@ -269,7 +256,7 @@ async def _report(context: ClusterContext, faults: list[Fault], timeout: Timeout
     """Return the reports of these faults. With `wait`, first wait until the cluster has recovered from them."""
     ensemble = context.ensemble
     for fault in faults:
-        if ensemble is not None and fault.target in ensemble.names and fault.injected["kind"] == "pause":
+        if ensemble is not None and fault.target in ensemble.names and fault.kind.pauses:
             others = ensemble.connect_without(fault.target)
             context.nursery.start_soon(_report_take_over, context, fault, others)
     unmet = await wait_recovered(context, faults, timeout) if wait else None
@@ -343,16 +330,8 @@ def _client_ids(ends: list[Target]) -> list[str]:
 
 
 async def _begin_on_links(
-    context: ClusterContext,
-    kind: str,
-    near: Targets,
-    far: Targets | None,
-    fields: FaultCause,
-    for_ms: Duration,
-    *,
-    one_way: bool,
+    context: ClusterContext, fault: LinkFault, near: Targets, far: Targets | None, for_ms: Duration, *, one_way: bool
 ) -> FaultsReply:
-    await context.sampler.before_fault()
     targets = await _find_ends(context, near)
     peers = [] if far is None else await _find_ends(context, far)
     direction = OUT if one_way else BOTH
@@ -371,7 +350,7 @@ async def _begin_on_links(
                 Code.USAGE,
                 f"{_text(targets)} cannot be cut off from everybody",
                 "the coordination service is external, so faults cannot be injected into it",
-                f"brokerdemo {kind} {shlex.quote(_text(targets))} clients",
+                f"brokerdemo {fault.kind} {shlex.quote(_text(targets))} clients",
             )
         everybody: list[Target] = [*brokers, *servers, CLIENTS]
         peers = [other for other in everybody if other not in targets]
@@ -381,11 +360,11 @@ async def _begin_on_links(
         if not known:
             why = "Kafka clients connect only to brokers" if any(map(is_client_end, peers)) else ""
             what = f"there is no link between {target} and {_text(peers)}"
-            raise ClusterError(Code.USAGE, what, why, f"brokerdemo {kind} 1 2")
-        links[target] = {"peers": known, "direction": direction, **fields}
+            raise ClusterError(Code.USAGE, what, why, f"brokerdemo {fault.kind} 1 2")
+        links[target] = cast("FaultCause", {"peers": known, "direction": direction, **fault.details()})
     warning = await context.sampler.explain_absence(_client_ids([*targets, *peers]))
     reply: FaultsReply = {
-        "faults": _reports(context, await context.faults.begin(kind, links, for_ms, as_one=is_of_client))
+        "faults": _reports(context, await context.faults.begin(type(fault), links, for_ms, as_one=is_of_client))
     }
     if warning:
         reply["warning"] = warning

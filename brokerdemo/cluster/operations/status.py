@@ -32,9 +32,9 @@ from brokerdemo.common.event_types import FaultInjected
 from brokerdemo.common.internal_topics import OWN_TOPICS
 from brokerdemo.common.listeners import PLAINTEXT, added_listeners
 from brokerdemo.common.topic_partition import TopicPartition
-from brokerdemo.observe.fault_kinds import details_of
 from brokerdemo.observe.fault_report import Degraded
 from brokerdemo.observe.model.entities import NO_LEADER, Broker, Process
+from brokerdemo.observe.model.injections import details_of
 from brokerdemo.observe.model.outages import has_leader
 from brokerdemo.observe.model.remedies import harmful_leaders, timers
 from brokerdemo.observe.model.state import State

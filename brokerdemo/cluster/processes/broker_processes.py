@@ -35,7 +35,8 @@ from brokerdemo.cluster.replies import BrokerExit
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.event_types import DiskFailed, Event, FaultInjected, LostBy, ProcessExited
 from brokerdemo.common.samples import BrokerSample, Writes
-from brokerdemo.observe.fault_kinds import LOSE_DISK, kind_of, lasting_fault
+from brokerdemo.faults.active import lasting_fault
+from brokerdemo.faults.kinds import LoseDisk, kind_of
 from coordination.client.close_session import extend_session
 
 RETRY_AFTER_S = 0.2
@@ -214,7 +215,7 @@ class LocalBroker(Process):
         """
         assert self.child is not None
         await self.child.wait_reaped()
-        apply = self.remove_data if damage == LOSE_DISK else partial(simulate_power_cut, self.data_dir)
+        apply = self.remove_data if damage == LoseDisk.key else partial(simulate_power_cut, self.data_dir)
         await trio.to_thread.run_sync(apply)
 
     # --- handling the broker's exit

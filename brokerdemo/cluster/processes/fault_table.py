@@ -22,14 +22,13 @@ import trio
 from brokerdemo.cluster.background import Background
 from brokerdemo.cluster.targets import Target
 from brokerdemo.common.event_types import FaultInjected
+from brokerdemo.faults.base import IN, OUT
 from coordination.faults import sockets as network
 
 CLIENTS: Final = "clients"
 PROBER: Final = "prober"
 EVERY_PROCESS: Final = "*"
 """The key of a fault table row that applies to every process, including processes started later."""
-BOTH, OUT, IN = "both", "out", "in"
-"""The directions of a network fault, seen from its target."""
 
 CONFIRM_WITHIN_S = 2.0
 """A process that does not confirm a table within this time counts as hung. It applies the faults when it resumes."""

@@ -32,11 +32,3 @@ def slows_records(injected: FaultInjected) -> bool:
 def may_stall_writes(injected: FaultInjected) -> bool:
     """Return True if the fault delays records so much that a write can wait for a second."""
     return slows_records(injected) and kind_of(injected).round_trip_ms * NS_PER_MS >= STALL_NS
-
-
-def is_signal(injected: FaultInjected) -> bool:
-    return not kind_of(injected).affects_link_or_disk
-
-
-def ends_process(injected: FaultInjected) -> bool:
-    return kind_of(injected).ends_process

@@ -29,9 +29,10 @@ def test_kill_sends_its_options_and_waits(fake: Fake, cli: Cli) -> None:
 
 @pytest.mark.parametrize(("line", "peers"), [("slow 1 2 50ms", {"peers": ["2"]}), ("slow 1 50ms", {})])
 def test_slow_takes_one_or_two_ends(line: str, peers: dict[str, list[str]], fake: Fake, cli: Cli) -> None:
-    fake.answers["slow"] = lambda request: {"faults": []}
+    fake.answers["inject"] = lambda request: {"faults": []}
     assert cli(line).code == 0
-    assert fake.requests[-1] == {"verb": "slow", "targets": "1", "one_way": False, "delay_ms": 50, **peers}
+    slow = {"verb": "inject", "kind": "slow", "parameters": {"delay_ms": 50}}
+    assert fake.requests[-1] == {**slow, "targets": "1", "one_way": False, **peers}
 
 
 def test_kill_draws_the_waterfall(fake: Fake, cli: Cli) -> None:

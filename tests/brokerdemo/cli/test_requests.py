@@ -21,8 +21,8 @@ from tests.brokerdemo.cli.conftest import Cli, Fake, Rejection
 
 KILL = {"verb": "kill", "targets": ["2"], "signal": "KILL", "wait": True}
 PAUSE = {"verb": "pause", "targets": ["2"], "wait": True}
-CUT = {"verb": "cut", "targets": "1", "one_way": False}
-SLOW = {"verb": "slow", "targets": "1", "one_way": False, "delay_ms": 50}
+CUT = {"verb": "inject", "kind": "cut", "targets": "1", "one_way": False, "parameters": {}}
+SLOW = CUT | {"kind": "slow", "parameters": {"delay_ms": 50}}
 ON = {"verb": "on", "at": "Produce:after:drop", "group": "", "client": "", "times": 1}
 RESTART = {"verb": "restart", "targets": ["2"], "rolling": False, "clean": False, "new_port": False}
 REMOVE = {"verb": "remove", "targets": ["2"], "drain": False, "lose_data": False}
@@ -41,9 +41,16 @@ REQUESTS: dict[str, dict[str, Any]] = {
     "resume 2 --within 7s": {"verb": "resume", "targets": ["2"]} | WITHIN,
     "cut 1": CUT,
     "cut 1 2 --one-way --for 3s": CUT | {"peers": "2", "one_way": True, "for_ms": 3000},
-    "slow 1 50ms --jitter 9ms --one-way --for 3s": SLOW | {"jitter_ms": 9, "one_way": True, "for_ms": 3000},
-    "disk 2 full": {"verb": "disk", "targets": "2", "kind": "full"},
-    "disk 2 slow 9ms --for 3s": {"verb": "disk", "targets": "2", "kind": "slow", "delay_ms": 9, "for_ms": 3000},
+    "slow 1 50ms --jitter 9ms --one-way --for 3s": SLOW
+    | {"parameters": {"delay_ms": 50, "jitter_ms": 9}, "one_way": True, "for_ms": 3000},
+    "disk 2 full": {"verb": "inject", "targets": "2", "kind": "disk full", "parameters": {}},
+    "disk 2 slow 9ms --for 3s": {
+        "verb": "inject",
+        "targets": "2",
+        "kind": "disk slow",
+        "parameters": {"delay_ms": 9},
+        "for_ms": 3000,
+    },
     "on Produce:after:drop": ON,
     "on Produce:after:drop --topic t --times 5": ON | {"at": "Produce:after:drop@t", "times": 5},
     "on Produce:after:drop --group g --client c": ON | {"group": "g", "client": "c"},

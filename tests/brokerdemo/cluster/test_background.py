@@ -8,6 +8,7 @@ import pytest
 import trio
 
 from brokerdemo.cluster.background import Background
+from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.common.errors import ClusterError
 from tests.brokerdemo.cluster.conftest import Up, wait_gone
 
@@ -35,7 +36,8 @@ async def test_an_error_in_one_task_is_logged_and_the_others_continue(capsys: py
 def test_a_zygote_that_dies_while_a_broker_starts_ends_the_cluster(up: Up) -> None:
     cluster = up(brokers=1, topics=())
     processes = cluster.processes()
-    cluster.call("disk", targets="coordination", kind="slow", delay_ms=3_000)  # keeps the new broker from registering
+    # This keeps the new broker from registering.
+    cluster.call(verbs.fault("disk", targets="coordination", kind="slow", delay_ms=3_000))
     with ThreadPoolExecutor() as pool:
         adding = pool.submit(cluster.call, "add")
         cluster.call("await", event={"event": "process_started", "broker": 2}, since=0, within_ms=30_000)

@@ -11,6 +11,7 @@ from kazoo.client import KazooClient
 
 from brokerdemo.broker.znodes import Topic, TopicRequest
 from brokerdemo.cluster import health
+from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.up_options import TopicSpec
 from brokerdemo.common.errors import ClusterError, Code
 from tests.brokerdemo.cluster.conftest import Cluster, Up
@@ -25,7 +26,7 @@ def test_add_then_drain_the_first_ones(up: Up) -> None:
     assert added["pid"] in {pid for pid, _ in cluster.processes().values()}
     assert [b["state"] for b in cluster.call("status")["brokers"]] == ["live"] * 3
 
-    cluster.call("slow", targets=1, peers=2, delay_ms=1)
+    cluster.call(verbs.fault("slow", targets=1, peers=2, delay_ms=1))
     gone = cluster.processes()["broker 1"]
     assert cluster.call("remove", targets=1, drain=True)["removed"] == [1]
     assert gone not in cluster.processes().values()

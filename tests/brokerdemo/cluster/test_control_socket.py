@@ -225,7 +225,7 @@ async def test_a_supervisor_that_exits_during_a_request_is_reported(tmp_path: Pa
         ("status", {"brief": 1}, "status: brief=1 is not true or false"),
         ("topics_describe", {"name": 3}, "topics_describe: name=3 is not a string"),
         ("topics_describe", {}, "topics_describe needs name"),
-        ("slow", {"targets": 1}, "slow needs delay_ms"),
+        ("inject", {"targets": 1}, "inject needs kind"),
         ("add", {"brokers": True}, "add: brokers=True is not a whole number"),
         ("add", {"brokers": 1.5}, "add: brokers=1.5 is not a whole number"),
         ("add", {"brokers": 201}, "the number of brokers is out of bounds: 201"),

@@ -5,6 +5,7 @@ from contextlib import suppress
 
 import pytest
 
+from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.common.errors import ClusterError, Code
 from tests.brokerdemo.cluster.conftest import Cluster, Up, check_stages, cluster_in, states
 
@@ -42,7 +43,7 @@ def test_a_cut_is_not_blamed_on_the_shutdown_before_it(cluster: Cluster) -> None
     controller = cluster.call("status")["controller"]["id"]  # no controller reports its own loss
     cluster.call("restart", targets=[controller])
     since = cluster.call("status")["last_seq"]
-    cluster.call("cut", targets=[controller], peers=["coordination"])
+    cluster.call(verbs.fault("cut", targets=[controller], peers=["coordination"]))
     lost = cluster.call("await", event={"event": "broker_lost", "broker": controller}, since=since)["event"]
     cluster.call("heal")
     assert lost["by"] == "session_timeout"
@@ -80,7 +81,7 @@ def test_an_ensemble_survives_the_loss_of_a_member(up: Up) -> None:
     cluster = up(brokers=1, coordination=3, topics=(), session_timeout_ms=500)
     # A member with a full disk stays down until the fault is healed.
     since = cluster.call("events")["last_seq"]
-    cluster.call("disk", targets="coordination:2", kind="full")
+    cluster.call(verbs.fault("disk", targets="coordination:2", kind="full"))
     with suppress(ClusterError):  # the supervisor may be connected to this server
         cluster.call("topics_create", name="t", partitions=1, rf=1)  # a write that its disk rejects
     for _ in range(2):  # it exits again after being restarted
@@ -122,7 +123,7 @@ def test_a_timeout_returns_the_partial_report(up: Up) -> None:
 def test_a_write_that_stalls_on_a_slow_disk_delays_the_moment_when_clients_can_write(up: Up) -> None:
     cluster = up(brokers=1, topics=(), session_timeout_ms=20_000)
     cluster.call("load", rate_per_s=20)
-    cluster.call("disk", targets=1, kind="slow", delay_ms=1_500)
+    cluster.call(verbs.fault("disk", targets=1, kind="slow", delay_ms=1_500))
     stalled = cluster.call("await", event={"event": "writes_stalled"}, since="last-fault", within_ms=30_000)["event"]
     cluster.call("heal")
     check = {"event": "partitions_checked", "outages": []}
@@ -140,7 +141,7 @@ def test_a_write_that_stalls_on_a_slow_disk_delays_the_moment_when_clients_can_w
 def test_a_controller_that_stays_fenced_with_a_live_session_gives_way(up: Up, verb, arguments, awaited) -> None:
     cluster = up(session_timeout_ms=2_000)
     cluster.call("load", rate_per_s=20)
-    cluster.call(verb, targets="controller", **arguments)
+    cluster.call(verbs.fault(verb, targets="controller", **arguments))
     given_up = cluster.call("await", event={"event": "session_given_up"}, since="last-fault", within_ms=30_000)["event"]
     assert given_up["waiting_for"] == awaited
     elected = cluster.call("await", event={"event": "controller_elected"}, since="last-fault", within_ms=30_000)
@@ -150,7 +151,7 @@ def test_a_controller_that_stays_fenced_with_a_live_session_gives_way(up: Up, ve
 def test_a_controller_whose_write_does_not_return_loses_its_session(up: Up) -> None:
     cluster = up(session_timeout_ms=1_000)
     cluster.call("load", rate_per_s=20)
-    cluster.call("disk", targets="controller", kind="slow", delay_ms=60_000)
+    cluster.call(verbs.fault("disk", targets="controller", kind="slow", delay_ms=60_000))
     cluster.call("await", event={"event": "session_given_up"}, since="last-fault", within_ms=30_000)
     cluster.call("await", event={"event": "controller_elected"}, since="last-fault", within_ms=30_000)
     cluster.call("kill", targets=cluster.call("status")["faults"][0]["target"])
@@ -158,5 +159,5 @@ def test_a_controller_whose_write_does_not_return_loses_its_session(up: Up) -> N
 
 def test_a_controller_whose_link_to_an_ensemble_is_too_slow_to_reconnect_loses_its_session(up: Up) -> None:
     cluster = up(session_timeout_ms=1_500, coordination=3)
-    cluster.call("slow", targets="controller", peers="coordination", delay_ms=600)
+    cluster.call(verbs.fault("slow", targets="controller", peers="coordination", delay_ms=600))
     cluster.call("await", event={"event": "controller_elected"}, since="last-fault", within_ms=30_000)

@@ -4,6 +4,7 @@ import time
 
 import pytest
 
+from brokerdemo.cluster.control_socket import verbs
 from tests.brokerdemo.cluster.conftest import cluster_in
 
 pytestmark = pytest.mark.processes
@@ -74,7 +75,7 @@ def test_a_pause_counts_down_and_its_end_is_timed_until_the_broker_has_registere
 
 
 def test_a_link_fault_counts_down(cluster):
-    cluster.call("cut", targets=1, peers="clients", for_ms=LONG_MS)
+    cluster.call(verbs.fault("cut", targets=1, peers="clients", for_ms=LONG_MS))
     ends_ms = last_ms(cluster, "fault_injected") + LONG_MS
     asked_ms, status, replied_ms = timed(cluster, "status")
     cluster.call("heal")

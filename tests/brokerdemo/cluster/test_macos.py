@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.common.errors import ClusterError
 from tests.brokerdemo.cluster.conftest import Cluster, Up, cluster_in, wait_gone
 
@@ -40,7 +41,7 @@ def test_a_killed_controller_is_replaced(mac: Cluster) -> None:
 
 def test_a_network_cut_works_with_one_loopback_address(mac: Cluster) -> None:
     since = mac.call("events")["last_seq"]
-    mac.call("cut", targets=1, peers="coordination")
+    mac.call(verbs.fault("cut", targets=1, peers="coordination"))
     lost = mac.call("await", event={"event": "broker_lost"}, since=since, within_ms=30_000)
     assert lost["event"]["broker"] == 1
     mac.call("heal")

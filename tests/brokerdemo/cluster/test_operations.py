@@ -12,6 +12,7 @@ import pytest
 import trio
 from kazoo.client import KazooClient
 
+from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
 from brokerdemo.common.errors import ClusterError, Code
 from tests.brokerdemo.cluster.conftest import (
@@ -315,7 +316,7 @@ def test_a_broker_that_is_being_restarted_cannot_be_killed(cluster: Cluster) -> 
 
 
 def test_a_network_fault_is_listed_until_it_is_healed(cluster: Cluster) -> None:
-    (fault,) = cluster.call("cut", targets="coordination", peers=1, one_way=True)["faults"]
+    (fault,) = cluster.call(verbs.fault("cut", targets="coordination", peers=1, one_way=True))["faults"]
     told = {"fault": fault["fault"], "kind": "cut", "target": 1, "peers": ["coordination"], "direction": "in"}
     assert told.items() <= fault.items()
     assert cluster.call("status")["faults"] == [told]
@@ -326,7 +327,7 @@ def test_a_network_fault_is_listed_until_it_is_healed(cluster: Cluster) -> None:
 
 
 def test_a_fault_heals_after_its_time(cluster: Cluster) -> None:
-    (fault,) = cluster.call("slow", targets=1, peers="2,clients", delay_ms=5, for_ms=30)["faults"]
+    (fault,) = cluster.call(verbs.fault("slow", targets=1, peers="2,clients", delay_ms=5, for_ms=30))["faults"]
     cluster.call("await", event={"event": "fault_healed", "fault": fault["fault"]}, since=0, within_ms=5_000)
     assert cluster.call("status")["faults"] == []
 
@@ -341,8 +342,24 @@ def test_a_fault_heals_after_its_time(cluster: Cluster) -> None:
 )
 def test_links_that_do_not_exist(cluster: Cluster, request_: dict[str, Any], code: Code, what: str) -> None:
     with pytest.raises(ClusterError, match=what) as caught:
-        cluster.call("cut", **request_)
+        cluster.call(verbs.fault("cut", **request_))
     assert caught.value.code == code
+
+
+@pytest.mark.parametrize(
+    ("request_", "what"),
+    [
+        ({"kind": "disk full", "peers": 2}, "disk full takes no peers"),
+        ({"kind": "disk slow"}, "disk slow needs the delay"),
+        ({"kind": "pause"}, "pause is not a fault of links or a disk"),
+        ({"kind": "power-cut", "for_ms": 5}, "power-cut takes no duration"),
+    ],
+)
+def test_inject_refuses_what_it_would_not_apply(cluster: Cluster, request_: dict[str, Any], what: str) -> None:
+    before = cluster.call("status")["last_fault"]
+    with pytest.raises(ClusterError, match=what) as caught:
+        cluster.call("inject", targets=1, **request_)
+    assert (caught.value.code, cluster.call("status")["last_fault"]) == (Code.USAGE, before)
 
 
 def connect_once_listening(port: int) -> socket.socket:
@@ -359,7 +376,7 @@ def connect_once_listening(port: int) -> socket.socket:
 def test_a_broker_without_metadata_closes_client_connections(cluster: Cluster) -> None:
     """librdkafka forgets every broker that a Metadata response omits, and never reconnects after an empty one."""
     port = next(broker["port"] for broker in cluster.call("status")["brokers"] if broker["id"] == 2)
-    cluster.call("cut", targets=2, peers="coordination")
+    cluster.call(verbs.fault("cut", targets=2, peers="coordination"))
     cluster.call("kill", targets=2, wait=False)  # a controlled shutdown would wait for the coordination service
     with pytest.raises(ClusterError, match="did not register"):
         cluster.call("restart", targets=2, within_ms=500)

@@ -11,6 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 import trio
 
+from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.up_options import TopicSpec
 from brokerdemo.cluster.waiting import OBSTACLE_S, POLL_S, Obstacle, Timeout, wait_until
@@ -127,8 +128,8 @@ def test_commands_end_with_the_controller_on_another_host(up):
 @pytest.mark.long
 def test_commands_end_with_a_slow_coordination_server(up):
     cluster = up(topics=(), session_timeout_ms=LONG_TIMEOUT_MS)
-    cluster.call("slow", targets="coordination", delay_ms=30)
-    cluster.call("disk", targets="coordination", kind="slow", delay_ms=100)
+    cluster.call(verbs.fault("slow", targets="coordination", delay_ms=30))
+    cluster.call(verbs.fault("disk", targets="coordination", kind="slow", delay_ms=100))
     run_every_waiting_command(cluster)
 
 

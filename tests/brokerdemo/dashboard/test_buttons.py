@@ -19,11 +19,11 @@ FAULTS = {
     "pause": ("pause", {"wait": False}),
     "resume": ("resume", {"wait": False}),
     "restart": ("restart", {}),
-    "cut": ("cut", {}),
-    "slow": ("slow", {"delay_ms": 200}),
-    "disk slow": ("disk", {"kind": "slow", "delay_ms": 200}),
-    "disk full": ("disk", {"kind": "full"}),
-    "disk failing": ("disk", {"kind": "failing"}),
+    "cut": ("inject", {"kind": "cut", "parameters": {}}),
+    "slow": ("inject", {"kind": "slow", "parameters": {"delay_ms": 200}}),
+    "disk slow": ("inject", {"kind": "disk slow", "parameters": {"delay_ms": 200}}),
+    "disk full": ("inject", {"kind": "disk full", "parameters": {}}),
+    "disk failing": ("inject", {"kind": "disk failing", "parameters": {}}),
 }
 
 

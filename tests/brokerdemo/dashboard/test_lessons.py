@@ -6,6 +6,7 @@ from contextlib import suppress
 import pytest
 
 from brokerdemo.cluster import health
+from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.up_options import TopicSpec
 from brokerdemo.common.errors import ClusterError
 from brokerdemo.dashboard.headline import headline
@@ -64,7 +65,7 @@ def test_the_live_values_follow_the_logs_and_the_clients(start):
     def rate():
         return view.values.get("producer demo-producer", {}).get("records_per_s")
 
-    cluster.call("slow", targets=1, peers=2, delay_ms=9_000)
+    cluster.call(verbs.fault("slow", targets=1, peers=2, delay_ms=9_000))
     cluster.call("traffic", action="start", target="1")
     poll_until(lambda title: title == "The high watermark of demo/0 waits for broker 2." and rate())
     (_, end, watermark, _), (_, follower_end, _, _) = (view.values[f"log demo/0 {broker}"] for broker in (1, 2))
@@ -156,7 +157,7 @@ def test_the_replay_continues_with_the_reassignment(start):
 @pytest.mark.long
 def test_a_leader_without_a_fence_is_drawn_beside_its_successor(start):
     cluster = start(topics=(TopicSpec(name="t", partitions=1, rf=3),), unsafe="no-fence")
-    (fault,) = cluster.call("cut", targets="leader:t/0", peers="coordination")["faults"]
+    (fault,) = cluster.call(verbs.fault("cut", targets="leader:t/0", peers="coordination"))["faults"]
     wait_for(cluster, "fault_recovered")
     assert recording_of(cluster).values[f"broker {fault['target']}"]["state"] == "stale"
     cluster.call("emit", event={"event": "client_checked", "fault": "f1", "acks": "1", "acked": 9, "lost": 4})
@@ -222,7 +223,7 @@ def test_a_summary_does_not_claim_writes_that_are_not_judged(start):
     cluster = start(topics=(TopicSpec(name="t", partitions=1, rf=2),), session_timeout_ms=LONG_TIMEOUT_MS, load_per_s=0)
     cluster.call("config_set", scope="cluster", settings={"reassign.delay.ms": "1000"})
     leader, follower = cluster.call("status")["topics"][0]["partitions"][0]["replicas"]
-    cluster.call("slow", targets=follower, peers="clients", delay_ms=2_000)
+    cluster.call(verbs.fault("slow", targets=follower, peers="clients", delay_ms=2_000))
     cluster.call("kill", targets=leader)
     elected = wait_for(cluster, "leader_started", topic="t", leader_epoch=1)
     cluster.call("await", event={"event": "partitions_checked", "outages": [[]]}, since=elected["seq"])

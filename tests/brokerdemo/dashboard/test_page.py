@@ -14,6 +14,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
+from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.up_options import TopicSpec, UpOptions
 from brokerdemo.testing.harness.control.fresh_cluster import fresh_cluster
 from tests.brokerdemo.dashboard.conftest import CUT, Dashboard
@@ -136,7 +137,7 @@ def test_the_shared_view_is_live_and_has_no_button_for_a_command(page: Any, dash
     page.get_by_role("rowheader", name="demo/0").wait_for()
     assert page.get_by_text("Read-only").is_visible()
     assert page.get_by_role("button", name=re.compile("Kill|Pause|traffic")).count() == 0
-    (fault,) = dashboard.cluster.call("slow", targets=1, peers=2, delay_ms=5)["faults"]
+    (fault,) = dashboard.cluster.call(verbs.fault("slow", targets=1, peers=2, delay_ms=5))["faults"]
     page.locator(".link.slow").wait_for()
     dashboard.cluster.call("heal")
     page.get_by_role("button", name="slow broker 1").click()

@@ -1,16 +1,19 @@
 """Each kind of fault is complete, is found from its events, and is listed nowhere but in the registry."""
 
+import ast
 from dataclasses import FrozenInstanceError
+from pathlib import Path
 
 import pytest
 
 from brokerdemo.cluster.control_socket.verbs import VERBS
 from brokerdemo.cluster.external.requirements import NEEDS
 from brokerdemo.cluster.processes.zygote import FAULTS
+from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.faults import kinds
 from brokerdemo.faults.active import lasting_fault
 from brokerdemo.faults.base import BOTH, IN, OUT, Effect
-from brokerdemo.faults.kinds import KINDS, kind_of
+from brokerdemo.faults.kinds import KINDS, class_named, kind_of
 from brokerdemo.observe.statements.types import FaultBegan
 from brokerdemo.observe.statements.wording import say
 from brokerdemo.scenario import Brokers, Cluster
@@ -39,6 +42,8 @@ def test_a_kind_of_fault_is_complete(kind):
     if kind.button or kind.is_soaked:
         verb, arguments = kind.request(**(kind.button.parameters if kind.button else {}))
         assert set(arguments) <= set(VERBS[verb])
+        if verb == "inject":
+            assert type(class_named(arguments["kind"]).from_request(arguments["parameters"])) is kind
     if kind.affects_link_or_disk:
         assert kind.is_instant or (kind.is_lasting and kind.part in FAULTS and fault.badge())
         for direction in (BOTH, OUT, IN):
@@ -73,3 +78,80 @@ def test_a_kind_of_a_later_release_is_shown_by_its_name_and_not_registered():
 def test_the_parameters_are_frozen():
     with pytest.raises(FrozenInstanceError):
         kinds.Cut().direction = OUT
+
+
+@pytest.mark.parametrize(
+    ("key", "parameters", "says"),
+    [
+        ("disk", {}, "use disk slow, disk full or disk failing"),
+        ("exit", {}, "'exit' is not a kind of fault"),
+        ("disk slow", {}, "disk slow needs the delay"),
+        ("disk full", {"delay_ms": 5}, "disk full takes no delay_ms"),
+        ("cut", {"direction": "in"}, "cut takes no direction"),
+        ("slow", {"delay_ms": "5"}, "delay_ms='5' is not a whole number"),
+        ("slow", {"delay_ms": 60_001}, "the delay is out of bounds"),
+        ("slow", {"delay_ms": 5, "jitter_ms": 6}, "the jitter is out of bounds"),
+    ],
+)
+def test_an_invalid_request_is_refused(key, parameters, says):
+    with pytest.raises(ClusterError, match=says) as caught:
+        class_named(key).from_request(parameters)
+    assert caught.value.code == Code.USAGE
+
+
+# --- no list of the kinds outside the registry
+
+PACKAGE = Path(kinds.__file__).parents[1]
+NAMES = {name for kind in KINDS.values() for name in (kind.key, kind.kind, kind.group) if name}
+ACTIONS = {"kill", "pause", "restart"}
+"""These also name requests, stops, and the shell commands of a drill, which have lists of their own."""
+OTHER_LISTS = {
+    "cli/__init__.py": "the commands",
+    "cli/suggestions.py": "the commands",
+    "testing/certify/judge.py": "a comparison that has yet to use `Kill`",
+    "testing/judge/advice_on_waits.py": "a list that has yet to use `is_silent`",
+}
+
+
+def lists_of_kinds(source):
+    """Yield the lines that list several kinds, or that compare a fault's `kind` with a name."""
+    for node in ast.walk(ast.parse(source)):
+        match node:
+            case ast.Compare(left=left, comparators=[right]) if is_kind(left):
+                if names_among(ast.walk(right)):
+                    yield node.lineno
+            case ast.Tuple(elts=items) | ast.List(elts=items) | ast.Set(elts=items) | ast.Dict(keys=items):
+                if len(names := names_among(items)) > 1 and names - ACTIONS:
+                    yield node.lineno
+            case ast.MatchOr():
+                if len(names := names_among(ast.walk(node))) > 1 and names - ACTIONS:
+                    yield node.lineno
+
+
+def is_kind(node):
+    return any(field in ast.unparse(node) for field in ("['kind']", ".get('kind'", "['damage']", ".get('damage'"))
+
+
+def names_among(nodes):
+    return {node.value for node in nodes if isinstance(node, ast.Constant)} & NAMES
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        'SILENT = ("pause", "cut")',
+        'NEEDS = {"slow": 1, "disk": 2}',
+        'fault["kind"] in ("kill", "pause")',
+        'fault.get("damage") == "power-cut"',
+        'match word:\n case "cut" | "slow": pass',
+    ],
+)
+def test_a_list_of_kinds_is_recognised(source):
+    assert list(lists_of_kinds(source))
+
+
+def test_only_the_registry_lists_the_kinds():
+    paths = (path for path in PACKAGE.rglob("*.py") if path.parent != PACKAGE / "faults")
+    lines = {path.relative_to(PACKAGE).as_posix(): list(lists_of_kinds(path.read_text())) for path in paths}
+    assert {name: found for name, found in lines.items() if found and name not in OTHER_LISTS} == {}
+    assert [name for name in OTHER_LISTS if not lines[name]] == []

@@ -31,10 +31,10 @@ from brokerdemo.common.durations import parse_ms
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.event_types import RecordsChecked
 from brokerdemo.common.internal_topics import OFFSETS_TOPIC
+from brokerdemo.faults.kinds import Cut, damage_of, kind_of
 from brokerdemo.kafka.client.client_config import parse_bootstrap
 from brokerdemo.kafka.client.undo import Journal, Report, Settings
 from brokerdemo.kafka.request_faults import Rule
-from brokerdemo.observe.fault_kinds import damage_of, kind_of
 from brokerdemo.observe.metrics import MOMENTS, of_moments
 from brokerdemo.testing.harness.clients import filler
 from brokerdemo.testing.harness.clients.watch import Watch
@@ -270,15 +270,16 @@ class Cluster(ClusterObserver):
         """Inject a network or disk fault that lasts until `end` is called. Prefer `cut`, `slow` and `disk`.
 
         Args:
-            verb: `"cut"`, `"slow"` or `"disk"`.
+            verb: `"cut"`, `"slow"` or `"disk"`. To choose a fault by name, it may also be one that `soak` has, such
+                as `"power-cut"`. `resume` ends a pause, and `restart` a kill.
             target: The affected process.
-            **args: Further arguments of the control request: `peers`, `one_way`, `delay_ms`, `jitter_ms`, `kind`,
+            **args: The fault's arguments: `peers`, `one_way`, `delay_ms`, `jitter_ms`, `kind`,
                 or `for_ms`, after which the fault ends by itself.
 
         Returns:
             One fault for each affected process. The faults are already in effect.
         """
-        return await self._inject(verbs.Call(verb, {"targets": await self._choose(target), **args}))
+        return await self._inject(verbs.fault(verb, targets=await self._choose(target), **args))
 
     async def end(self, faults: tuple[Fault, ...], *, broker: int | None = None) -> None:
         """Heal the faults that `begin` returned. Warn if one names a client that has not connected.
@@ -496,7 +497,7 @@ class Cluster(ClusterObserver):
         """
         self.awaited[fault.id] = None
         kind = kind_of(fault.raw)
-        if kind.ends_process or not kind.part or await self._isolates_broker(fault):
+        if kind.ends_process or not kind.affects_link_or_disk or await self._isolates_broker(fault):
             await self.recovered(fault, within=within)
 
         async def look() -> list[str]:
@@ -516,7 +517,7 @@ class Cluster(ClusterObserver):
 
     async def _isolates_broker(self, fault: Fault) -> bool:
         """Return True for a cut from all coordination servers. Its outage has yet to begin: writes work at first."""
-        if fault.kind != "cut":
+        if fault.kind != Cut.kind:
             return False
         servers = (await self.refresh()).status.get("coordination", {}).get("members") or [targets.COORDINATION]
         return set(servers) <= set(fault.raw.get("peers", ()))

@@ -18,8 +18,8 @@ from brokerdemo.common.event_types import PartitionStatus, RecordsChecked
 from brokerdemo.common.internal_topics import OWN_TOPICS
 from brokerdemo.common.plurals import some
 from brokerdemo.common.topic_partition import TopicPartition
+from brokerdemo.faults.active import are_cut
 from brokerdemo.observe.broker_stops import BrokerStop
-from brokerdemo.observe.fault_kinds import are_cut
 from brokerdemo.observe.fault_report import FaultReport, UsersReport
 from brokerdemo.observe.metrics import of_fault, of_moments
 from brokerdemo.testing.harness.observation.unentered import warn_unless_entered

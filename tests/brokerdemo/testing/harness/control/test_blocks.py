@@ -23,7 +23,7 @@ class Obliging(Supervisor):
         super().__init__()
         tally.touch()
         self.verbs = []
-        self.replies |= {verb: {"faults": [FAULT]} for verb in ("pause", "resume", "cut", "heal")}
+        self.replies |= {verb: {"faults": [FAULT]} for verb in ("pause", "resume", "inject", "heal")}
         self.replies |= {"on": {"fault": "r1", "tally": str(tally)}, "strikes": {"faults": []}}
 
     async def reply(self, verb, *callback, **arguments):

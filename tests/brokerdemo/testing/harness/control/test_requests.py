@@ -18,8 +18,8 @@ from tests.brokerdemo.testing.harness.control.fake_supervisor import Supervisor
 
 KILL = {"verb": "kill", "targets": [2], "signal": "KILL", "wait": False}
 RESTART = {"verb": "restart", "targets": [2], "rolling": False, "clean": False, "new_port": False, "within_ms": 20_000}
-CUT = {"verb": "cut", "targets": 1, "one_way": False}
-SLOW = {"verb": "slow", "targets": 1, "one_way": False, "delay_ms": 50, "jitter_ms": 0}
+CUT = {"verb": "inject", "kind": "cut", "targets": 1, "one_way": False, "parameters": {}}
+SLOW = CUT | {"kind": "slow", "parameters": {"delay_ms": 50, "jitter_ms": 0}}
 CREATE = {"verb": "topics_create", "name": "t", "partitions": 6, "rf": 3, "configs": {}, "within_ms": 10_000}
 CHOSEN = {"partitions": 2, "rf": 1, "configs": {"a": "1"}}
 WITHIN = {"within_ms": 7000}
@@ -40,8 +40,9 @@ REQUESTS: dict[str, dict[str, Any]] = {
     "cut(1)": CUT,
     "cut(1, 2, one_way=True)": CUT | {"peers": 2, "one_way": True},
     "slow(1, None, '50ms')": SLOW,
-    "slow(1, 2, '50ms', jitter='9ms', one_way=True)": SLOW | {"peers": 2, "jitter_ms": 9, "one_way": True},
-    "disk(2, 'slow', '9ms')": {"verb": "disk", "targets": 2, "kind": "slow", "delay_ms": 9},
+    "slow(1, 2, '50ms', jitter='9ms', one_way=True)": SLOW
+    | {"peers": 2, "parameters": {"delay_ms": 50, "jitter_ms": 9}, "one_way": True},
+    "disk(2, 'slow', '9ms')": {"verb": "inject", "targets": 2, "kind": "disk slow", "parameters": {"delay_ms": 9}},
     "heal()": {"verb": "heal"},
     "create_topic('t')": CREATE,
     "create_topic('t', partitions=2, rf=1, config={'a': '1'}, within='7s')": CREATE | CHOSEN | WITHIN,
