@@ -29,7 +29,7 @@ COMMANDS: Mapping[str, Command] = {
     "cut": Command("faults", "Cut network links."),
     "slow": Command("faults", "Add latency to network links."),
     "disk": Command("faults", "Simulate a disk fault, such as a slow or full disk."),
-    "on": Command("faults", "Inject a fault when a specific Kafka request arrives."),
+    "on": Command("on", "Inject a fault when a specific Kafka request arrives."),
     "heal": Command("faults", "Remove network, disk and request faults."),
     "events": Command("events", "Show the cluster's event log."),
     "timeline": Command("events", "List what followed a fault or a restart, and time the recovery."),

@@ -6,8 +6,6 @@ from brokerdemo.cluster.status_model import as_model as as_model
 from brokerdemo.cluster.status_model import removed_brokers, topics_as_model
 from brokerdemo.common.events import JSON, in_display_order, partition_name
 from brokerdemo.common.topic_partition import TopicPartition
-from brokerdemo.faults.active import are_cut, without_further_parts
-from brokerdemo.faults.kinds import LoseDisk
 from brokerdemo.observe.model.entities import (
     LastLeader,
     lagging_among,
@@ -19,6 +17,8 @@ from brokerdemo.observe.statements import types as t
 from brokerdemo.observe.statements.wording import say
 lazy from brokerdemo.cluster.replies import BrokerStatus, Status, TopicStatus
 lazy from brokerdemo.common.event_types import PartitionStatus
+lazy from brokerdemo.faults.active import are_cut, without_further_parts
+lazy from brokerdemo.faults.kinds import LoseDisk
 
 REASSIGN = "brokerdemo reassign plan | brokerdemo reassign apply -"
 CHANGING = {"restart": "restarting", "remove": "leaving", "add": "starting"}

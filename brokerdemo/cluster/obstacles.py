@@ -18,9 +18,9 @@ from brokerdemo.common.event_types import FaultInjected
 from brokerdemo.common.plurals import some
 from brokerdemo.common.process_names import processes_are, processes_name
 from brokerdemo.common.topic_partition import TopicPartition
-from brokerdemo.faults.active import are_cut
 from brokerdemo.observe.model.entities import Partition, ScheduledMoves
 from brokerdemo.observe.model.remedies import harmful_leaders, moves_due, refilled_ns, to_repair
+lazy from brokerdemo.faults.active import are_cut
 
 
 def of_coordination(context: ClusterContext) -> Obstacle | None:

@@ -4,8 +4,8 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from brokerdemo.common.plurals import listed
-from brokerdemo.faults.base import BOTH, IN, OUT
-from brokerdemo.faults.kinds import Cut, kind_of
+lazy from brokerdemo.faults.base import BOTH, IN, OUT
+lazy from brokerdemo.faults.kinds import Cut, kind_of
 
 type Fault = Mapping[str, Any]
 

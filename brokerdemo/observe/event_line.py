@@ -15,8 +15,8 @@ from brokerdemo.common.moments import REPLICATED, SERVING
 from brokerdemo.common.plurals import plural, some
 from brokerdemo.common.process_names import process_name, processes_name
 from brokerdemo.common.visible_text import visible_line
-from brokerdemo.faults.active import lasting_fault
-from brokerdemo.faults.kinds import Deletion, kind_of
+lazy from brokerdemo.faults.active import lasting_fault
+lazy from brokerdemo.faults.kinds import Deletion, kind_of
 lazy from brokerdemo.observe.statements import conditions, wording
 
 _FRAME = {*EVERY, "seq", "fault", "ok"}

@@ -11,11 +11,11 @@ from brokerdemo.common.events import in_display_order, is_internal, partition_na
 from brokerdemo.common.moments import WRITABLE
 from brokerdemo.common.plurals import plural, some
 from brokerdemo.common.process_names import processes_name
-from brokerdemo.faults.active import named_clients
-from brokerdemo.faults.kinds import PowerCut, is_znode_deletion, kind_of
 from brokerdemo.observe.fault_report import LABELS, STAGES, FaultReport
 from brokerdemo.observe.statements.measurements import awaits_failover
 from brokerdemo.observe.statements.types import Recovery, RecoveryVerdict
+lazy from brokerdemo.faults.active import named_clients
+lazy from brokerdemo.faults.kinds import PowerCut, is_znode_deletion, kind_of
 
 # These repeat `znodes`, which is too slow to import for `brokerdemo kill`.
 MASTER, WORKERS = "/master", "/workers"

@@ -11,11 +11,11 @@ from html import escape
 
 from brokerdemo.common.durations import readable_ms
 from brokerdemo.common.visible_text import visible_lines
-from brokerdemo.faults.kinds import kind_of
 from brokerdemo.observe.fault_chart import Stage
 from brokerdemo.observe.statements.types import PartitionsOut, RecordsLost, Statement
 from brokerdemo.observe.statements.wording import say
 from brokerdemo.observe.timeline import Line, Timeline, role_of, stamp_of
+lazy from brokerdemo.faults.kinds import kind_of
 
 Paint = Callable[[str, str], str]
 """A function that colours a text for a role: good, bad, warn, accent, strong, dim, or empty for none."""

@@ -19,7 +19,6 @@ from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.event_types import BaseEvent, Outage, TargetRoles, is_a, is_evidence, is_prober_exit
 from brokerdemo.common.events import JSON
 from brokerdemo.common.internal_topics import PROBER_TOPIC
-from brokerdemo.faults.kinds import is_znode_deletion
 from brokerdemo.observe.fault_report import FaultReport, StopReport
 from brokerdemo.observe.model import recovery
 from brokerdemo.observe.model.entities import Change, PartitionChange
@@ -34,6 +33,7 @@ from brokerdemo.observe.model.stop import Stop
 from brokerdemo.observe.model.updates.dispatch import apply_event
 from brokerdemo.observe.model.updates.transition import undo
 from brokerdemo.observe.model.users import IncidentFacts
+lazy from brokerdemo.faults.kinds import is_znode_deletion
 
 FAULTS_MAX: Final = 1_000
 STOPS_MAX: Final = 100

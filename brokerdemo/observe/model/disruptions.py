@@ -7,14 +7,14 @@ from typing import Final
 
 from brokerdemo.common.durations import NS_PER_S
 from brokerdemo.common.moments import STALL_NS
-from brokerdemo.faults.active import are_cut
-from brokerdemo.faults.kinds import Cut
 from brokerdemo.observe.model.fault import Fault
 from brokerdemo.observe.model.incident import Member
 from brokerdemo.observe.model.injections import may_stall_writes
 from brokerdemo.observe.model.outages import Outages
 from brokerdemo.observe.model.state import State
 from brokerdemo.observe.model.stop import Stop
+lazy from brokerdemo.faults.active import are_cut
+lazy from brokerdemo.faults.kinds import Cut
 
 IN_USE_NS: Final = 10 * NS_PER_S
 """A silence is reported if the producer wrote to the partition at most this long before the disruption."""

@@ -12,12 +12,12 @@ from brokerdemo.broker import znodes
 from brokerdemo.common import event_types as ev
 from brokerdemo.common.durations import NS_PER_MS
 from brokerdemo.common.event_types import BaseEvent, is_a
-from brokerdemo.faults.kinds import Cut, is_znode_deletion, kind_of
 from brokerdemo.observe.model import stages
 from brokerdemo.observe.model.entities import BrokerChange, Change, PartitionChange, Process
 from brokerdemo.observe.model.stages import Milestones, Stages
 from brokerdemo.observe.model.state import State
 from brokerdemo.observe.model.target_partitions import TargetPartitions
+lazy from brokerdemo.faults.kinds import Cut, is_znode_deletion, kind_of
 
 
 class Phase(Enum):

@@ -13,7 +13,6 @@ from brokerdemo.common import event_types as ev
 from brokerdemo.common.event_types import BaseEvent, GivenUp
 from brokerdemo.common.events import JSON
 from brokerdemo.common.moments import STALL_NS
-from brokerdemo.faults.kinds import Exit, is_znode_deletion, kind_of
 from brokerdemo.observe.fault_report import GroupImpact
 from brokerdemo.observe.model import stages
 from brokerdemo.observe.model.entities import BrokerChange, Change
@@ -21,6 +20,7 @@ from brokerdemo.observe.model.failover import Failover, Phase
 from brokerdemo.observe.model.incident import Member
 from brokerdemo.observe.model.state import State
 from brokerdemo.observe.model.target_partitions import ReplicaMoves
+lazy from brokerdemo.faults.kinds import Exit, is_znode_deletion, kind_of
 
 
 @dataclass(slots=True)

@@ -6,7 +6,7 @@ from brokerdemo.common.durations import NS_PER_MS
 from brokerdemo.common.event_types import FaultDetails, FaultInjected
 from brokerdemo.common.events import JSON
 from brokerdemo.common.moments import STALL_NS
-from brokerdemo.faults.kinds import kind_of
+lazy from brokerdemo.faults.kinds import kind_of
 
 
 def details_of(fault: JSON) -> FaultDetails:

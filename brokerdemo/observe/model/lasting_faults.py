@@ -1,7 +1,7 @@
 """The faults that last until they are healed: those of links and disks, and pauses."""
 
 from brokerdemo.common import event_types as ev
-from brokerdemo.faults.kinds import kind_of
+lazy from brokerdemo.faults.kinds import kind_of
 
 
 class LastingFaults(dict[str, ev.FaultInjected]):

@@ -19,7 +19,6 @@ from brokerdemo.common.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.common.event_types import BaseEvent, OutageEffect, WritesResumed, WritesStalled, is_a, is_prober_exit
 from brokerdemo.common.moments import STALL_NS
 from brokerdemo.common.topic_partition import TopicPartition
-from brokerdemo.faults.active import are_cut
 from brokerdemo.observe.model.entities import (
     NO_LEADER,
     BrokerChange,
@@ -30,6 +29,7 @@ from brokerdemo.observe.model.entities import (
     Process,
 )
 from brokerdemo.observe.model.state import State
+lazy from brokerdemo.faults.active import are_cut
 
 SPANS_MAX: Final = 1_000
 INTERVALS_MAX: Final = 20_000

@@ -4,10 +4,10 @@ from collections.abc import Collection, Mapping
 
 from brokerdemo.common.internal_topics import PROBER_TOPIC
 from brokerdemo.common.topic_partition import TopicPartition
-from brokerdemo.faults.kinds import LoseDisk
 from brokerdemo.observe.model.entities import NO_LEADER, Partition, Process, ScheduledMoves
 from brokerdemo.observe.model.outages import Cause, can_copy
 from brokerdemo.observe.model.state import State
+lazy from brokerdemo.faults.kinds import LoseDisk
 
 
 def to_repair(state: State, key: TopicPartition, cause: Cause) -> tuple[int | str, ...]:

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from brokerdemo.common.durations import NS_PER_MS
 from brokerdemo.common.event_types import FaultInjected, LostBy
-from brokerdemo.faults.kinds import is_znode_deletion, kind_of
+lazy from brokerdemo.faults.kinds import is_znode_deletion, kind_of
 
 
 class Stages(NamedTuple):

@@ -9,7 +9,6 @@ from brokerdemo.common import event_types as ev
 from brokerdemo.common.event_types import is_a
 from brokerdemo.common.internal_topics import OFFSETS_TOPIC, OWN_TOPICS, partition_of
 from brokerdemo.common.topic_partition import TopicPartition
-from brokerdemo.faults.active import are_cut
 from brokerdemo.observe.model.deleted_topics import DeletedTopics
 from brokerdemo.observe.model.entities import (
     Broker,
@@ -27,6 +26,7 @@ from brokerdemo.observe.model.entities import (
 from brokerdemo.observe.model.lasting_faults import LastingFaults
 from brokerdemo.observe.model.losses import Losses
 from brokerdemo.observe.model.settings import MIN_ISR, TOPIC_CONFIGS, TRANSACTIONS_MIN_ISR, Settings
+lazy from brokerdemo.faults.active import are_cut
 
 REMOVED_BROKER: Final = Broker(epoch=None)
 _NEW_BROKER, _NEW_PARTITION = Broker(), Partition()

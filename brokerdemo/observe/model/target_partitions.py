@@ -9,9 +9,9 @@ from brokerdemo.common.durations import NS_PER_MS
 from brokerdemo.common.event_types import BaseEvent, is_a, is_prober_exit
 from brokerdemo.common.internal_topics import PROBER_TOPIC
 from brokerdemo.common.topic_partition import TopicPartition
-from brokerdemo.faults.kinds import kind_of
 from brokerdemo.observe.model.entities import NO_LEADER, PartitionChange
 from brokerdemo.observe.model.stages import StepTimes
+lazy from brokerdemo.faults.kinds import kind_of
 
 
 class Takeover(NamedTuple):

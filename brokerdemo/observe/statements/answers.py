@@ -12,13 +12,13 @@ from typing import Final
 from brokerdemo.common.event_types import Lost
 from brokerdemo.common.events import in_display_order
 from brokerdemo.common.samples import Gap, Silence, as_ended, is_final, longest_with_others
-from brokerdemo.faults.kinds import kind_of
 from brokerdemo.observe.fault_report import GroupOutage, PartitionOutage, UsersReport
 from brokerdemo.observe.statements import measurements
 from brokerdemo.observe.statements import types as t
 from brokerdemo.observe.statements.conditions import grouped
 from brokerdemo.observe.statements.measurements import Reports, faults_among
 from brokerdemo.observe.statements.types import NoLoss, RecoveryVerdict
+lazy from brokerdemo.faults.kinds import kind_of
 
 SIMILAR_MS: Final = 500
 """Outages share a statement if they differ by less than this, or by less than half of the longest."""

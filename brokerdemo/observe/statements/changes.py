@@ -12,7 +12,6 @@ from brokerdemo.common.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.common.event_types import BaseEvent, is_a
 from brokerdemo.common.events import JSON, is_internal, partition_of
 from brokerdemo.common.internal_topics import OWN_TOPICS
-from brokerdemo.faults.kinds import kind_of
 from brokerdemo.observe.model import entities
 from brokerdemo.observe.model.entities import BrokerChange, ControllerChange, PartitionChange, Process, ServerChange
 from brokerdemo.observe.model.failover import vacant_ns
@@ -22,6 +21,7 @@ from brokerdemo.observe.model.settings import TOPIC_CONFIGS
 from brokerdemo.observe.model.state import State
 from brokerdemo.observe.statements import types as t
 from brokerdemo.observe.statements.types import ProcessStep, ReplicaStep, WritesStep
+lazy from brokerdemo.faults.kinds import kind_of
 
 BURST_NS: Final = 250 * NS_PER_MS
 """Similar changes of partitions are merged if they happen within this time, and others within `TOGETHER_NS`."""

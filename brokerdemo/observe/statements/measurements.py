@@ -9,11 +9,11 @@ from typing import Final
 
 from brokerdemo.common.durations import NS_PER_MS
 from brokerdemo.common.event_types import Outage
-from brokerdemo.faults.kinds import Exit, PowerCut, is_znode_deletion, kind_of
 from brokerdemo.observe.fault_report import FaultReport, MemberReport, MomentsReport
 from brokerdemo.observe.statements import types as t
 from brokerdemo.observe.statements.conditions import of_outages
 from brokerdemo.observe.statements.types import Method, RecoveryVerdict
+lazy from brokerdemo.faults.kinds import Exit, PowerCut, is_znode_deletion, kind_of
 
 BUSY: Final = 2
 """The load average per CPU above which the measured times say more about the machine than about the cluster."""

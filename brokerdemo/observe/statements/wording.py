@@ -10,8 +10,6 @@ from brokerdemo.common.events import describe_given_up, describe_rejection, in_d
 from brokerdemo.common.moments import REPLICATED
 from brokerdemo.common.plurals import listed, noun_for, plural, some
 from brokerdemo.common.process_names import processes_name
-from brokerdemo.faults.active import lasting_fault
-from brokerdemo.faults.kinds import kind_of
 from brokerdemo.observe.model.entities import NO_LEADER
 from brokerdemo.observe.model.outages import Cause
 from brokerdemo.observe.statements import types as t
@@ -24,6 +22,8 @@ from brokerdemo.observe.statements.types import (
     ReplicaStep,
     WritesStep,
 )
+lazy from brokerdemo.faults.active import lasting_fault
+lazy from brokerdemo.faults.kinds import kind_of
 
 NEEDS_LOAD: Final = "only writes can show the effect of a slow link or a disk fault, and there was no load"
 REPLICAS_MOVE: Final = "replicas move"
