@@ -540,6 +540,24 @@ class LogEnd(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
+class Handover:
+    """A planned change of leader that is in progress; see `core/replication/handover.py`.
+
+    Attributes:
+        successors: The in-sync followers that may take over, the best one first. The controller writes them.
+        ready: The successor that has every record that the leader has acknowledged. The leader writes it.
+    """
+
+    successors: tuple[int, ...]
+    ready: int | None = None
+
+    def among(self, brokers: Container[int]) -> Handover | None:
+        """Return the handover without the successors that are not in `brokers`, or None if that leaves none."""
+        successors = tuple(b for b in self.successors if b in brokers)
+        return Handover(successors, self.ready if self.ready in successors else None) if successors else None
+
+
+@dataclass(frozen=True, slots=True)
 class PartitionState:
     """The value of /topics/<t>/partitions/<p>/state. If there is no leader (-1), `isr` is the last known ISR.
 
@@ -553,6 +571,8 @@ class PartitionState:
 
     `elr` and `last_leader` are None unless the partition elects as in Kafka 4 (`controller/eligible_leaders.py`). They
     are its eligible leader replicas and, while it is offline, the broker that led it last.
+
+    `handover` is set while the controller waits for a live leader to let a successor catch up.
     """
 
     leader: int
@@ -567,13 +587,23 @@ class PartitionState:
     loss_epoch: int = 0
     elr: tuple[int, ...] | None = None
     last_leader: int | None = None
+    handover: Handover | None = None
+
+    @property
+    def ready_successor(self) -> int | None:
+        """The follower that the leader has found ready to take over, if any."""
+        return None if self.handover is None else self.handover.ready
 
     def with_isr(self, isr: tuple[int, ...], epochs: Mapping[int, int], replicas: Container[int]) -> PartitionState:
-        """Return the state with this ISR and its broker epochs. Replicas that leave the ISR go to `former_isr`."""
+        """Return the state with this ISR and its broker epochs.
+
+        Replicas that leave the ISR go to `former_isr`, and are no longer successors in a handover.
+        """
         rank = 1 + max((member.rank for member in self.former_isr.values()), default=0)
         leaving = {b: FormerMember(self.broker_epochs.get(b, -1), self.leader_epoch, rank) for b in self.isr}
         former = {b: member for b, member in {**self.former_isr, **leaving}.items() if b in replicas and b not in isr}
-        return replace(self, isr=isr, broker_epochs=epochs, former_isr=former)
+        handover = None if self.handover is None else self.handover.among(isr)
+        return replace(self, isr=isr, broker_epochs=epochs, former_isr=former, handover=handover)
 
     def last_in_sync_epoch(self, broker: int) -> int:
         """Return the broker epoch with which a replica is or last was in the ISR, or -1."""
@@ -599,6 +629,7 @@ class PartitionState:
             **({"loss_epoch": self.loss_epoch} if self.loss_epoch else {}),
             **({"elr": list(self.elr)} if self.elr is not None else {}),
             **({"last_leader": self.last_leader} if self.last_leader is not None else {}),
+            **({"handover": _handover_to_json(self.handover)} if self.handover is not None else {}),
         )
 
     @classmethod
@@ -621,6 +652,9 @@ class PartitionState:
             last_leader = (
                 None  # an operator, or the controller of an earlier release, has elected one and left the field
             )
+        # An operator may have changed the leader or the ISR, and left the field.
+        followers = () if leader == NO_LEADER else set(isr) - {leader}
+        handover = _handover(znode, read.take("handover")).among(followers) if "handover" in read else None
         return cls(
             leader,
             leader_epoch,
@@ -634,6 +668,7 @@ class PartitionState:
             loss,
             elr,
             last_leader,
+            handover,
         )
 
 
@@ -652,6 +687,15 @@ def _log_ends_to_json(log_ends: Mapping[int, LogEnd]) -> dict[str, object]:
         str(broker): end._asdict() | {"uncommitted": [{"leader_epoch": e, "offset": o} for e, o in end.uncommitted]}
         for broker, end in sorted(log_ends.items())
     }
+
+
+def _handover_to_json(handover: Handover) -> dict[str, object]:
+    return {"successors": list(handover.successors), **({} if handover.ready is None else {"ready": handover.ready})}
+
+
+def _handover(znode: str, value: object) -> Handover:
+    read = Reader(znode, value, "handover.")
+    return Handover(read.ids("successors"), read.whole("ready", 0) if "ready" in read else None)
 
 
 def _former_member(read: Reader) -> FormerMember:

@@ -125,7 +125,7 @@ class ControllerLoop:
 
     async def _be_controller(self, epoch: int, version: int) -> None:
         """Act as the controller until deposed. `version` is the data version of /master_epoch."""
-        controller = Controller(self._broker_id, epoch)
+        controller = Controller(self._broker_id, epoch, waits_for_handover=self._metadata.takes_shortcuts)
         context = self._context = ControllerContext(self._zk, self._rejected, self._metadata.partitions_of, version)
         lost = LostBrokers(self._zk, version)
         self._unread, self._unread_topics = {}, set()
@@ -296,8 +296,12 @@ class ControllerLoop:
         self._unapplied.discard((topic, partition))
         if not self._unapplied:
             self._applied.set()
-        if self._context is not None and self._context.state_read(topic, partition, state, version):
+        if self._context is None or not self._context.state_read(topic, partition, state, version):
+            return
+        if state.ready_successor is None:
             self._state_changed.set()
+        else:
+            self._changed.set()  # without the delay of ISR changes, because the leader holds writes until the election
 
     async def _read_changes(self, context: ControllerContext) -> None:
         await self._fence.until_lifted()

@@ -1,4 +1,4 @@
-"""Writes ISR changes and log end reports to the partitions' state znodes, with compare-and-set.
+"""Writes ISR changes, log end reports and ready successors to the partitions' state znodes, with compare-and-set.
 
 * Each write is reported to its replica as written or not written. After a failure the state is read again, and the
   replica then decides what to write next (`replication.partition.WriteStatus`).
@@ -145,7 +145,7 @@ class IsrWriter:
     def _written(self, write: _Write) -> None:
         replica, state = write.replica, write.change.state
         self._manager.isr_written(replica, write.change)
-        if state.leader != znodes.NO_LEADER:
+        if state.leader != znodes.NO_LEADER and not write.change.only_reports_successor:
             self._manager.channel.emit(
                 {
                     "event": "isr_changed",

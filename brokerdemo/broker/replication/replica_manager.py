@@ -26,6 +26,7 @@ from brokerdemo.broker.core.replication.partition import (
 from brokerdemo.broker.core.replication.throttle import Limits, RateLimiter
 from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.metadata.metadata_cache import MetadataCache, topic_id_bytes
+from brokerdemo.broker.replication.handover_timers import HandoverTimers
 from brokerdemo.broker.replication.isr_writer import IsrWriter
 from brokerdemo.broker.replication.log_cleaner import LogCleaner
 from brokerdemo.broker.replication.log_flusher import LogFlusher
@@ -53,6 +54,7 @@ from brokerdemo.broker.timers import monotonic_ms, wall_ms
 from brokerdemo.broker.znodes import PartitionState, ReplicaAssignment
 from brokerdemo.common.event_types import LeaderStarted
 from brokerdemo.common.internal_topics import INTERNAL_TOPICS
+from brokerdemo.kafka.api.produce import ACKS_ALL
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 
 CHECKPOINT_INTERVAL_S = 5.0
@@ -94,11 +96,13 @@ class ReplicaManager:
         self.isr_writer = IsrWriter(self)
         self.cleaner = LogCleaner(self.replicas, channel)
         self._flusher = LogFlusher(Path(data_dir), self._on_flushed)
+        self._handovers = HandoverTimers(self._acknowledge_and_notify, self._fetch_again)
         self._checkpoint_is_due = trio.Event()
         self.role_listeners: list[Callable[[Replica], None]] = []
         """Callbacks for when a replica changes its role or is removed. The coordinators register here."""
         self.disk_failed: Callable[[str], None] = lambda reason: None
         """Called with the reason whenever a disk read or write fails."""
+        self.has_failed_disk = False
         self.may_serve = may_serve
         """Returns False while the broker is fenced. Checked before each append and each acknowledgement."""
         self.is_fenced: Callable[[], bool] = lambda: not may_serve()
@@ -169,6 +173,7 @@ class ReplicaManager:
         self._report_topic_version(replica)
         # A follower may have fetched before this broker knew about the replica.
         self._mark(replica)
+        self._handovers.note(replica)
         self._acknowledge_and_notify(replica)
 
     def topic_changed(self, topic: str) -> None:
@@ -181,9 +186,16 @@ class ReplicaManager:
 
     def _report_topic_version(self, replica: Replica) -> None:
         """Tell the leader which assignment a follower has read, if that follower has yet to join the ISR."""
-        partition = replica.partition
-        if self.broker_id not in partition.isr and (fetcher := self._fetchers.get(partition.leader)) is not None:
+        if self.broker_id not in replica.partition.isr:
+            self._fetch_again(replica)
+
+    def _fetch_again(self, replica: Replica) -> None:
+        if (fetcher := self._fetchers.get(replica.partition.leader)) is not None:
             fetcher.list_again(replica)
+
+    def _report_disk_failure(self, reason: str) -> None:
+        self.has_failed_disk = True
+        self.disk_failed(reason)
 
     def _open(self, topic: str, topic_id: bytes, number: int) -> Replica | None:
         settings, replication = self._settings_of(topic)
@@ -201,9 +213,9 @@ class ReplicaManager:
         except (KafkaError, OSError) as error:
             self.channel.log("error", "log_unusable", topic=topic, partition=number, reason=str(error))
             if isinstance(error, OSError) or error.code is not ErrorCode.INCONSISTENT_TOPIC_ID:
-                self.disk_failed(str(error))  # this broker may be the leader, and only its exit gets another elected
+                self._report_disk_failure(str(error))  # it may be the leader, and only its exit gets another elected
             return None
-        log.files.disk_failed = self.disk_failed
+        log.files.disk_failed = self._report_disk_failure
         if log.cut_bytes:
             self.channel.log("info", "torn_tail_removed", topic=topic, partition=number, size_bytes=log.cut_bytes)
         end = log.log_end_offset
@@ -336,6 +348,26 @@ class ReplicaManager:
     def leads(self) -> list[tuple[str, int]]:
         return sorted(where for where, r in self.replicas.items() if r.partition.role is Role.LEADER)
 
+    # --- handovers
+
+    def holds_writes(self, replica: Replica, acks: int) -> bool:
+        """Return True if a write should wait, because this broker is giving up the leadership of its partition."""
+        partition = replica.partition
+        if self.stopping and self.metadata.takes_shortcuts:
+            return partition.role is Role.LEADER and len(partition.maximal_isr) > 1
+        return acks != ACKS_ALL and partition.holds_unreplicated
+
+    def lacking_unreplicated(self) -> set[int]:
+        """Return the in-sync followers that lack a record which this leader has taken without acks=all."""
+        led = (replica.partition for replica in self.replicas.values() if replica.partition.role is Role.LEADER)
+        return {follower for partition in led for follower in partition.lacking_unreplicated()}
+
+    def remove_lacking_followers(self) -> None:
+        """Start removing those followers from the ISRs, so that they are not elected after this broker's exit."""
+        for replica in list(self.replicas.values()):
+            replica.partition.is_leaving = True
+            self._acknowledge_and_notify(replica)
+
     # --- appends and fetches
 
     def check_append(self, replica: Replica, acks: int) -> None:
@@ -343,9 +375,17 @@ class ReplicaManager:
         error = replica.partition.produce_error(acks)
         if error is not ErrorCode.NONE or not self.may_serve():
             raise KafkaError(error or ErrorCode.NOT_LEADER_OR_FOLLOWER)
+        if acks != ACKS_ALL and self.holds_writes(replica, acks):
+            raise KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER)
 
     def appended(
-        self, replica: Replica, written: Appended, acknowledge: Acknowledge | None = None, *, is_batched: bool = False
+        self,
+        replica: Replica,
+        written: Appended,
+        acknowledge: Acknowledge | None = None,
+        *,
+        acks: int = ACKS_ALL,
+        is_batched: bool = False,
     ) -> None:
         """Record an append by the leader. There must be no `await` between `check_append` and this call.
 
@@ -354,7 +394,7 @@ class ReplicaManager:
         `answer_followers` after the last of its appends.
         """
         self._apply_flush_settings(replica)
-        replica.partition.appended(replica.log.log_end_offset)
+        replica.partition.appended(replica.log.log_end_offset, acks)
         if acknowledge is not None:
             replica.partition.wait_for(written.last_offset + 1, acknowledge)
         self._to_notify.update(self._mark(replica))
@@ -449,7 +489,10 @@ class ReplicaManager:
                 self._mark(replica)
             replica.answer_waiting_consumers()
         if partition.role is Role.LEADER:
+            was_holding = partition.holds_unreplicated
             change = partition.isr_change(monotonic_ms(), replica.has_log_start)
+            if self.stopping or (was_holding and not partition.holds_unreplicated):
+                self.metadata.notify()  # the controlled shutdown or the held writes may go on
         else:
             change = partition.log_end_report(replica.log.leader_epochs)
         if change is not None:
@@ -500,10 +543,11 @@ class ReplicaManager:
     # --- housekeeping
 
     async def run(self) -> None:
-        """Run lag checks, checkpoints, retention, compaction and flushing until cancelled, then close all logs."""
+        """Run lag checks, handovers, checkpoints, retention, compaction and flushing. Close all logs if cancelled."""
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._check_lags)
+                nursery.start_soon(self._handovers.run)
                 nursery.start_soon(self._delete_old_records)
                 nursery.start_soon(self._remove_discarded)
                 nursery.start_soon(self.cleaner.run)
@@ -556,7 +600,7 @@ class ReplicaManager:
             write_offsets(f"{self.data_dir}/{HIGH_WATERMARKS}", offsets)
             self._checkpointed = offsets
         except OSError as error:
-            self.disk_failed(failure := f"a checkpoint in {self.data_dir} was not written: {error}")
+            self._report_disk_failure(failure := f"a checkpoint in {self.data_dir} was not written: {error}")
             return failure
         return None
 

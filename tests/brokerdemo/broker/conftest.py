@@ -124,7 +124,7 @@ class Child:
                 said = json.loads(line)
                 if "certificate" in said:
                     self.certificate = said["certificate"]
-                else:
+                elif "last_writes" not in said:
                     self.events.hear(said)
                     self._all.hear(said)
 

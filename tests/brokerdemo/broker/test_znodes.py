@@ -10,6 +10,7 @@ from brokerdemo.broker.znodes import (
     Config,
     DeletedTopics,
     ElectionRequest,
+    Handover,
     Master,
     MasterEpoch,
     PartitionState,
@@ -51,6 +52,13 @@ TABLE = [
         b'{"version":1,"leader":1,"leader_epoch":0,"isr":[1],"controller_epoch":1,"broker_epochs":{"1":7},"topic_id":"x"}',
     ),
     (
+        PartitionState(1, 0, (1, 2), 1, handover=Handover((2,), ready=2)),
+        (
+            b'{"version":1,"leader":1,"leader_epoch":0,"isr":[1,2],"controller_epoch":1,"broker_epochs":{},'
+            b'"handover":{"successors":[2],"ready":2}}'
+        ),
+    ),
+    (
         Topic("x", first_leader_epoch=4),
         b'{"version":1,"topic_id":"x","partitions":{},"first_leader_epoch":4}',
     ),
@@ -79,6 +87,11 @@ def test_unknown_fields_are_kept(record: Master, value: bytes) -> None:
     assert type(record).decode(read.encode()) == read
 
 
+def test_a_handover_ends_if_an_operator_has_made_its_successor_the_leader() -> None:
+    edited = PartitionState(2, 1, (1, 2), 1, handover=Handover((2,), ready=2))
+    assert PartitionState.decode(edited.encode()).handover is None
+
+
 REJECTED = [
     (MasterEpoch, b"", "", "not JSON"),
     (MasterEpoch, b"\xff", "", "not JSON"),
@@ -96,6 +109,12 @@ REJECTED = [
     (Topic, b'{"request":{"partitions":0,"replication_factor":1}}', "request.partitions", "an integer of at least 1"),
     (PartitionState, b'{"leader":3,"leader_epoch":0,"isr":[1],"controller_epoch":0}', "leader", "not in the ISR"),
     (PartitionState, b'{"leader":-1,"leader_epoch":0,"isr":[],"controller_epoch":0}', "isr", "never empty"),
+    (
+        PartitionState,
+        b'{"leader":1,"leader_epoch":0,"isr":[1],"controller_epoch":0,"handover":{}}',
+        "handover.successors",
+        "missing",
+    ),
     (Config, b'{"config":{"a":null}}', "a", "a setting is text"),
     (Config, b'{"config":[]}', "config", "a JSON object"),
     (ReassignRequest, b'{"partitions":[]}', "partitions", "the request is empty"),

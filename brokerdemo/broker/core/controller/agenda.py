@@ -27,6 +27,14 @@ def agenda(view: ControllerView) -> list[str]:
     ]
     if moving:
         work.append(f"the replicas of {some(names(moving))} to have moved")
+    handing_over = [
+        (name, number)
+        for name, topic in view.topics.items()
+        for number, (state, _) in topic.states.items()
+        if state.handover is not None
+    ]
+    if handing_over:
+        work.append(f"the next leaders of {some(names(handing_over))} to take over")
     if controller.leader_return_ms is not None:
         work.append("the preferred replicas to lead again")
     return work

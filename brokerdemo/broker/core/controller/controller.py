@@ -98,8 +98,9 @@ class _Writes:
 class _Elector:
     """Applies the rule that elects in this cluster: that of `elections.py`, or Kafka's in `eligible_leaders.py`."""
 
-    def __init__(self, view: ControllerView, controller_epoch: int) -> None:
+    def __init__(self, view: ControllerView, controller_epoch: int, *, waits_for_handover: bool) -> None:
         self._view = view
+        self._waits_for_handover = waits_for_handover
         self._controller_epoch = controller_epoch
         # The view computes these at each access.
         self._live, self._intact_since, self._clean_since = view.live, view.intact_since, view.clean_since
@@ -121,6 +122,7 @@ class _Elector:
             stopping=self._view.stopping,
             intact_since=self._intact_since,
             is_internal=topic in INTERNAL_TOPICS,
+            waits_for_handover=self._waits_for_handover,
         )
         # If even the controller's own registration is gone, only the partition shows which rule the brokers have.
         has_eligible_leaders = self._has_eligible_leaders if self._live else state.elr is not None
@@ -141,11 +143,15 @@ class _Elector:
 
 
 class Controller:
-    """The controller's decision logic for one controller epoch. Each election creates a new instance."""
+    """The controller's decision logic for one controller epoch. Each election creates a new instance.
 
-    def __init__(self, broker_id: int, controller_epoch: int) -> None:
+    Without `waits_for_handover`, it replaces a live leader at once, as Kafka's controller does.
+    """
+
+    def __init__(self, broker_id: int, controller_epoch: int, *, waits_for_handover: bool = True) -> None:
         self.broker_id = broker_id
         self.controller_epoch = controller_epoch
+        self._waits_for_handover = waits_for_handover
         self._seen: dict[int, int] | None = None
         self._seen_since_ms: dict[int, int] = {}
         self.leader_return_ms: int | None = None
@@ -168,7 +174,7 @@ class Controller:
         facts += reassignment.facts
 
         writes = self._writes(view, topics, reassignment.moves, now_ms)
-        if writes.steps:
+        if any(step.is_reported for step in writes.steps):
             facts.append(self._planned(writes.steps, reassignment.moves))
         return Plan(tuple(facts), self._multis(view, topics, writes, shares), writes.elections.has_more)
 
@@ -178,7 +184,7 @@ class Controller:
         facts = self._membership(view, now_ms)
         facts += self.replacement.plan(view, topics, now_ms).facts  # a lost broker's delay begins, and is announced
         elected = self._elections(view, topics, now_ms)
-        if elected.steps:
+        if any(step.is_reported for step in elected.steps):
             facts.append(self._planned(elected.steps, Moves()))
         multis = self._fenced(view, elected.urgent) + self._fenced(view, elected.others)
         return Plan(tuple(facts), multis, elected.has_more)
@@ -189,7 +195,8 @@ class Controller:
         elected = self._elections(view, active, now_ms)
         creations = list(islice(self._creations(view, topics, active), STEPS_MAX))
         electing = _partitions_of(chain(elected.steps, creations))
-        reassignments = list(move_steps(view, active, moves, electing))
+        handing_over = {step.handover for step in elected.steps if step.handover is not None}
+        reassignments = list(move_steps(view, active, moves, electing, handing_over))
         return _Writes(elected, creations, reassignments, list(self._deletions(view)))
 
     def _multis(self, view: ControllerView, topics: Topics, writes: _Writes, shares: Shares) -> tuple[Multi, ...]:
@@ -282,7 +289,7 @@ class Controller:
 
     def _election_steps(self, view: ControllerView, unsettled: list[_Unsettled], now_ms: int) -> Iterator[Step]:
         request = view.elections or ElectionRequest(frozenset())
-        elector = _Elector(view, self.controller_epoch)
+        elector = _Elector(view, self.controller_epoch, waits_for_handover=self._waits_for_handover)
         # Equal values are decoded to the same object, so a large topic has only a few dozen cases to decide.
         decided: dict[tuple[str, int, int, bool], tuple[PartitionState, bytes, bool] | None] = {}
         for name, partition, assignment, state, version in unsettled:
@@ -327,6 +334,8 @@ class Controller:
         is_unclean: bool = False,
     ) -> Step:
         (topic, partition), epoch = where, self.controller_epoch
+        if old is not None and old.leader_epoch == new.leader_epoch and old.handover != new.handover:
+            return Step(operations, handover=where)
         facts: list[Fact] = []
         if new.leader == NO_LEADER:
             offline: PartitionOffline = {
@@ -364,7 +373,8 @@ class Controller:
                     "isr": list(old.isr),
                 }
             )
-        return Step(operations, tuple(facts), ((*where, new.leader, new.leader_epoch),))
+        handover = None if new.handover is None else where
+        return Step(operations, tuple(facts), ((*where, new.leader, new.leader_epoch),), handover=handover)
 
     # --- new topics
 

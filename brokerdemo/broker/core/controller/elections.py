@@ -9,11 +9,14 @@
 In the last two cases an unclean election does not wait for dead brokers: the best live replica leads, and the records
 that it lacks are lost. With `--like-kafka`, `eligible_leaders.py` replaces all cases but the first.
 
+A live leader is replaced only by a handover: the state first names its possible successors, and the one that the leader
+reports as ready is elected (`replication/handover.py`). With `--like-kafka`, the best successor is elected at once.
+
 Invariants:
 
 * Except after an unclean election, the leader is live and has every acknowledged record that any in-sync replica has.
 * An election that may lose committed records stores its leader epoch as `loss_epoch`.
-* Every transition increments the leader epoch by exactly one.
+* Every change of the leader or the ISR increments the leader epoch by exactly one.
 * The ISR is never empty. The controller only removes members; the leader adds them once they have caught up.
 * A member whose broker epoch has changed since it joined the ISR is removed, because it may have lost records.
 * A broker that is shutting down leads no partition that another in-sync replica could lead.
@@ -27,7 +30,7 @@ from dataclasses import replace
 from types import MappingProxyType
 
 from brokerdemo.broker.core.controller import log_recovery
-from brokerdemo.broker.znodes import NEVER_A_MEMBER, NO_LEADER, PartitionState, ReplicaAssignment
+from brokerdemo.broker.znodes import NEVER_A_MEMBER, NO_LEADER, Handover, PartitionState, ReplicaAssignment
 
 
 def first_state(
@@ -55,6 +58,7 @@ def is_at_rest(assignment: ReplicaAssignment, state: PartitionState, live: Mappi
         state.leader == assignment.replicas[0]
         and not assignment.moving
         and not state.elr
+        and state.handover is None
         and state.broker_epochs.keys() == set(state.isr)
         and state.broker_epochs.keys() <= set(assignment.replicas)
         and state.broker_epochs.items() <= live.items()
@@ -80,6 +84,7 @@ def next_state(
     unclean: bool = False,
     forced: bool = False,
     is_internal: bool = False,
+    waits_for_handover: bool = True,
 ) -> PartitionState | None:
     """Return the partition's next state, or None if it needs no change.
 
@@ -93,6 +98,7 @@ def next_state(
         unclean: The value of unclean.leader.election.enable.
         forced: An operator has requested an unclean election.
         is_internal: The partition is the log of a group or transaction coordinator.
+        waits_for_handover: Replace a live leader only by the successor that it has reported as ready.
     """
 
     def changed(leader: int, isr: tuple[int, ...], *, asks_for_log_ends: bool = False) -> PartitionState:
@@ -107,6 +113,7 @@ def next_state(
             log_ends={} if asks_for_log_ends else None,
             elr=None,
             last_leader=None,
+            handover=None,
         )
 
     def after_possible_loss(leader: int) -> PartitionState:
@@ -121,12 +128,20 @@ def next_state(
     if never_left:
         in_sync = [b for b in never_left if b not in stopping] or never_left
         isr = tuple(b for b in _allowed(assignment, in_sync) if b in in_sync)
-        if return_to_preferred and assignment.target[0] in isr:
-            leader = assignment.target[0]
-        else:
-            leader = state.leader if state.leader in isr else isr[0]
-        is_unchanged = leader == state.leader and set(isr) == set(state.isr)
-        return None if is_unchanged else changed(leader, isr)
+        preferred = assignment.target[0] if return_to_preferred else None
+        best_first = sorted(isr, key=lambda broker: broker != preferred)
+        if state.leader not in never_left:
+            return changed(state.ready_successor if state.ready_successor in isr else best_first[0], isr)
+
+        successors = tuple(b for b in _successors(state, best_first, preferred) if b not in stopping)
+        if state.ready_successor in successors:
+            return changed(state.ready_successor, isr)
+        if successors and not waits_for_handover:
+            return changed(successors[0], isr)
+        with_leader = tuple(b for b in assignment.replicas if b in isr or b == state.leader)
+        new = state if set(with_leader) == set(state.isr) else changed(state.leader, with_leader)
+        new = replace(new, handover=Handover(successors) if successors else None)
+        return None if new == state else new
 
     # A restarted member provably has its log. So does a sole replica, as far as anyone has it.
     for broker in restarted:
@@ -152,6 +167,16 @@ def next_state(
     if (unclean or forced) and (guess := _last_in_sync(assignment, state, live)) is not None:
         return after_possible_loss(guess)
     return None if state.leader == NO_LEADER else changed(NO_LEADER, state.isr)
+
+
+def _successors(state: PartitionState, isr: list[int], preferred: int | None) -> list[int]:
+    """Return the replicas that may take over from a live leader, or none if it stays. `isr` is the next ISR."""
+    if state.leader not in isr:
+        return isr
+    if preferred in isr and preferred != state.leader:
+        return [preferred]
+    # An operator's request is deleted once it has been planned, so only the state still tells of it.
+    return [] if state.handover is None else [b for b in state.handover.successors if b in isr]
 
 
 def _last_in_sync(assignment: ReplicaAssignment, state: PartitionState, live: Mapping[int, int]) -> int | None:

@@ -276,6 +276,13 @@ class Step:
     changes: tuple[tuple[str, int, int, int], ...] = ()
     # Partitions that this step creates or reassigns: (topic, partition, replicas).
     replicas: tuple[tuple[str, int, tuple[int, ...]], ...] = ()
+    # The partition whose handover this step requests or withdraws.
+    handover: PartitionKey | None = None
+
+    @property
+    def is_reported(self) -> bool:
+        """False for a step that only concerns a handover. The election that follows it is reported."""
+        return self.handover is None or bool(self.changes)
 
     @property
     def partitions(self) -> set[tuple[str, int]]:
@@ -301,7 +308,8 @@ def bundle(steps: Iterable[Step], *, controller_epoch: int, master_epoch_version
         if replicas := [(topic, number, list(ids)) for step in batch for topic, number, ids in step.replicas]:
             written["replicas"] = replicas
         facts = tuple(fact for step in batch for fact in step.facts)
-        multis.append(Multi((fence, *operations), (written, *facts)))
+        is_reported = any(step.is_reported for step in batch)
+        multis.append(Multi((fence, *operations), (written, *facts) if is_reported else ()))
 
     for step in steps:
         step_size = _size(step.operations)

@@ -102,6 +102,8 @@ def finish(
         return None  # a new replica has yet to catch up
     if any(broker in state.isr for broker in assignment.removing):
         return None  # `elections.py` takes an old replica out of the ISR first, once that does not weaken the ISR
+    if state.handover is not None:
+        return None  # whoever waits for the move also waits for its change of leader
     if any(broker in assignment.removing for broker in state.elr or ()):
         return None  # `eligible_leaders.py` takes it out of the eligible leader replicas first
     if state.leader == NO_LEADER and state.former_isr.keys() & assignment.removing:

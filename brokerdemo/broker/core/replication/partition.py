@@ -6,7 +6,7 @@ acknowledge, and which ISR change to write to the partition's state znode.
     state znode  --apply_state-->       role, leader epoch
     own append   --appended-->          high watermark, acknowledgements
     a fetch      --follower_fetched-->  high watermark, acknowledgements, a follower that joins the ISR
-    the clock    --isr_change-->        a follower that leaves the ISR
+    the clock    --isr_change-->        a follower that leaves the ISR, a successor that is ready (`handover.py`)
 
 The safety of acknowledged records depends on these invariants:
 
@@ -21,6 +21,8 @@ The safety of acknowledged records depends on these invariants:
   its log. No ISR therefore includes a broker that has deleted its log.
 * While `flush.messages` requires a sync, only the synced part of the leader's log counts. Followers pause fetching
   until they have synced, so the same holds for their logs.
+* A successor is reported as ready only if it has every *unreplicated* record: one that was written without acks=all.
+  No such record is appended from the start of that write until a state without a ready successor is known.
 
 Kafka counterpart: Partition.scala and DelayedProduce.
 """
@@ -31,8 +33,9 @@ from dataclasses import dataclass, field, replace
 from heapq import heappop, heappush
 from itertools import count
 
+from brokerdemo.broker.core.replication.handover import SuccessorSearch
 from brokerdemo.broker.core.replication.leader_epochs import LeaderEpochs
-from brokerdemo.broker.znodes import LogEnd, PartitionState, ReplicaAssignment
+from brokerdemo.broker.znodes import Handover, LogEnd, PartitionState, ReplicaAssignment
 from brokerdemo.kafka.api.produce import ACKS_ALL
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.min_isr import effective_min_isr, eligible_replicas
@@ -60,6 +63,7 @@ class IsrChange:
 
     state: PartitionState
     version: int
+    only_reports_successor: bool = False
 
 
 class WriteStatus(enum.Enum):
@@ -80,11 +84,13 @@ class PendingWrite:
     """The latest write on the current version of the state znode.
 
     An earlier write on that version may still be executed if it got no reply. `members` therefore holds everyone who
-    is in the stored ISR, or in the ISR of any of these writes.
+    is in the stored ISR, or in the ISR of any of these writes. `names_successor` is True if any of them reports a
+    successor as ready.
     """
 
     change: IsrChange
     members: tuple[int, ...]
+    names_successor: bool
     status: WriteStatus = WriteStatus.IN_FLIGHT
 
 
@@ -121,6 +127,8 @@ class Partition:
     leader: int = UNKNOWN
     leader_epoch: int = UNKNOWN
     epoch_start_offset: int = 0  # the leader's log end offset when its epoch began
+    unreplicated_end_offset: int = 0  # the end of the records that this or an earlier leader took without acks=all
+    is_leaving: bool = False  # the leader is about to exit, so only followers with these records count as in sync
     state: PartitionState | None = None
     version: int = UNKNOWN
     assignment: ReplicaAssignment = NOT_ASSIGNED
@@ -134,6 +142,7 @@ class Partition:
     _unacknowledged: list[tuple[int, int, Acknowledge, bool]] = field(default_factory=list)
     _append_numbers: Iterator[int] = field(default_factory=count)
     _pending: PendingWrite | None = None
+    _search: SuccessorSearch | None = None
     _ticked_ms: int = UNKNOWN
 
     # --- the state znode
@@ -170,8 +179,11 @@ class Partition:
             self._advance_high_watermark()  # only the ISR has changed
             return False
         self.leader, self.leader_epoch = state.leader, state.leader_epoch
+        self._search = None
         if role is Role.LEADER:
             self.epoch_start_offset = self.log_end_offset
+            if self.role is not Role.LEADER:
+                self.unreplicated_end_offset = self.log_end_offset  # a log does not tell the `acks` of its records
             # A leader re-elected in a new epoch keeps its pending acknowledgements: the records are still in its log.
             self._remotes = {b: Remote(now_ms) for b in others}
             self.role = role
@@ -220,7 +232,7 @@ class Partition:
 
     def produce_error(self, acks: int) -> ErrorCode:
         """Return NONE if records may be appended with this `acks` value, otherwise the error code."""
-        if self.role is not Role.LEADER:
+        if self.role is not Role.LEADER or (acks != ACKS_ALL and self.holds_unreplicated):
             return ErrorCode.NOT_LEADER_OR_FOLLOWER
         if acks == ACKS_ALL and not self.can_commit:
             return ErrorCode.NOT_ENOUGH_REPLICAS
@@ -274,8 +286,10 @@ class Partition:
 
     # --- the leader's log and its followers
 
-    def appended(self, log_end_offset: int) -> None:
-        """Record the leader's new log end offset after an append."""
+    def appended(self, log_end_offset: int, acks: int = ACKS_ALL) -> None:
+        """Record the leader's new log end offset after an append with this `acks` value."""
+        if acks != ACKS_ALL:
+            self.unreplicated_end_offset = log_end_offset
         for replica, remote in self._remotes.items():
             remote.caught_up_ms = self._caught_up_ms(replica, remote)
         self.log_end_offset = log_end_offset
@@ -344,8 +358,11 @@ class Partition:
         """Return whether further fetches of this follower can change nothing until the log grows.
 
         That is so if it has every record, and is in the ISR or eligible for it. Eligibility needs the registration of
-        the follower's broker, which the leader may read only after the first fetch.
+        the follower's broker, which the leader may read only after the first fetch. A successor is not level while a
+        handover waits for its next fetch.
         """
+        if self._search is not None and self._search.awaits_fetch(replica, self.heard_ms):
+            return False
         remote = self._remotes.get(replica)
         if remote is None or remote.log_end_offset != self.log_end_offset:
             return False
@@ -421,6 +438,44 @@ class Partition:
         for _, _, acknowledge, _ in appends[kept:]:
             self.acknowledgements.append((acknowledge, ErrorCode.NOT_LEADER_OR_FOLLOWER))
 
+    # --- handovers
+
+    @property
+    def awaited_successors(self) -> tuple[int, ...]:
+        """The followers that the controller has asked the leader to hand over to, unless one of them is ready."""
+        handover = None if self.state is None else self.state.handover
+        return () if handover is None or handover.ready is not None else handover.successors
+
+    @property
+    def holds_unreplicated(self) -> bool:
+        """True while the leader appends only with acks=all, because a successor is catching up or may be elected."""
+        if self.role is not Role.LEADER or self.state is None or self.state.handover is None:
+            return False
+        is_reporting = self._pending is not None and self._pending.names_successor
+        is_waiting = self._search is not None and self._search.holds_writes
+        return self.state.handover.ready is not None or is_reporting or is_waiting
+
+    def has_unreplicated(self, replica: int) -> bool:
+        """Return True if a follower is known to have every record that was written without acks=all."""
+        if replica in self.isr and self.high_watermark >= self.unreplicated_end_offset:
+            return True
+        remote = self._remotes.get(replica)
+        return remote is not None and remote.log_end_offset >= self.unreplicated_end_offset
+
+    def lacking_unreplicated(self) -> list[int]:
+        """Return the leader's in-sync followers whose election could lose a record written without acks=all."""
+        return [b for b in self.maximal_isr if b != self.broker_id and not self.has_unreplicated(b)]
+
+    def _find_successor(self, now_ms: int) -> int | None:
+        """Advance the handover, if there is one, and return the successor to report as ready."""
+        successors = self.awaited_successors
+        if not successors:
+            self._search = None
+            return None
+        if self._search is None or self._search.successors != successors:
+            self._search = SuccessorSearch(successors, now_ms)
+        return self._search.advance(now_ms, self.heard_ms, self.has_unreplicated)
+
     # --- the ISR
 
     def tick(self, now_ms: int) -> None:
@@ -439,24 +494,34 @@ class Partition:
 
         `has_log_start` tells whether a follower has reached the leader's log start offset. Until then it may not join,
         because it would serve deleted records if it were elected.
+
+        During a handover, this call also begins and ends the holding of writes, and reports the ready successor.
         """
-        if self.role is not Role.LEADER or self.state is None or not self._may_write:
+        if self.role is not Role.LEADER or self.state is None:
+            return None
+        ready = self._find_successor(now_ms)
+        if not self._may_write:
             return None
         oldest_ms = now_ms - self.settings.replica_lag_time_max_ms
         before = self.state.isr
         members = {self.broker_id}
         for replica, remote in self._remotes.items():
+            if self.is_leaving and not self.has_unreplicated(replica):
+                continue
             if self._caught_up_ms(replica, remote) >= oldest_ms and (
                 replica in before or (self._may_join(replica, remote) and has_log_start(replica))
             ):
                 members.add(replica)
         has_obsolete_elr = bool(self.state.elr) and self.can_commit  # `min.insync.replicas` was lowered
+        reported = self.state
+        if ready is not None:
+            reported = replace(reported, handover=Handover(self.awaited_successors, ready))
         if members == set(before) and self._pending is None and not has_obsolete_elr:
-            return None
+            return None if ready is None else self._begin_write(reported, only_reports_successor=True)
         isr = tuple(b for b in self.assignment.replicas if b in members)
         epochs = {b: epoch for b, epoch in self.state.broker_epochs.items() if b in members}
         epochs |= {b: self._remotes[b].broker_epoch for b in isr if b not in before}
-        state = self.state.with_isr(isr, epochs, self.assignment.replicas)
+        state = reported.with_isr(isr, epochs, self.assignment.replicas)
         if state.elr is not None:
             # A replica that a reassignment adds is not eligible, because it may have to discard its log.
             elr = eligible_replicas((*state.elr, *before), isr, self.assignment.original, self.min_insync_replicas)
@@ -495,9 +560,11 @@ class Partition:
     def _may_write(self) -> bool:
         return self._pending is None or self._pending.status is WriteStatus.RETRY_DUE
 
-    def _begin_write(self, state: PartitionState) -> IsrChange:
-        change = IsrChange(state, self.version)
-        self._pending = PendingWrite(change, members=tuple(dict.fromkeys((*self.maximal_isr, *state.isr))))
+    def _begin_write(self, state: PartitionState, *, only_reports_successor: bool = False) -> IsrChange:
+        change = IsrChange(state, self.version, only_reports_successor)
+        members = tuple(dict.fromkeys((*self.maximal_isr, *state.isr)))
+        has_named_successor = self._pending is not None and self._pending.names_successor
+        self._pending = PendingWrite(change, members, has_named_successor or state.ready_successor is not None)
         return change
 
     def _may_join(self, replica: int, remote: Remote) -> bool:

@@ -10,7 +10,6 @@ from typing import NamedTuple
 
 import trio
 
-from brokerdemo.broker.core.replication.partition import Role
 from brokerdemo.broker.core.replication.producer_state_manager import ProducerStateManager
 from brokerdemo.broker.metadata.metadata_cache import is_current_epoch
 from brokerdemo.broker.replication.replica import FlushWaiter
@@ -54,12 +53,13 @@ def produce(apis: KafkaApis, request: Request[ProduceRequest], pending: PendingR
     producer's batches would be rejected out of order. With `--like-kafka`, no request waits for an election.
     """
     others_wait = apis.produces.waits(pending.connection)
-    are_led = all(map(partial(_is_led, apis), _partitions(request.body)))
+    is_led = partial(_is_led, apis, request.body.acks)
+    are_led = all(map(is_led, _partitions(request.body)))
     if not others_wait and are_led and not apis.verifier.has_doubts(request.body):
         return _Produce(apis, request, pending).run()
 
     async def serve_later() -> None:
-        await apis.metadata.until_each(_partitions(request.body), partial(_is_led, apis), ELECTION_WAIT_S)
+        await apis.metadata.until_each(_partitions(request.body), is_led, ELECTION_WAIT_S)
         rejection = await apis.verifier.check(request)
         if (confirming := _Produce(apis, request, pending, rejection).run()) is not None:
             await confirming
@@ -71,19 +71,17 @@ def _partitions(body: ProduceRequest) -> list[PartitionKey]:
     return [(topic.name, data.index) for topic in body.topic_data for data in topic.partition_data]
 
 
-def _is_led(apis: KafkaApis, where: PartitionKey) -> bool:
+def _is_led(apis: KafkaApis, acks: int, where: PartitionKey) -> bool:
     """Return True if this broker is not fenced and the partition awaits no election."""
-    return apis.replica_manager.may_serve() and not _awaits_election(apis, where)
+    return apis.replica_manager.may_serve() and not _awaits_election(apis, acks, where)
 
 
-def _awaits_election(apis: KafkaApis, where: PartitionKey) -> bool:
+def _awaits_election(apis: KafkaApis, acks: int, where: PartitionKey) -> bool:
     """Return True if the partition's leader is dead, or is this broker and is handing over its leadership."""
     if not apis.metadata.is_settled(where):
         return True
-    if not (apis.replica_manager.stopping and apis.metadata.takes_shortcuts):
-        return False
     replica = apis.replica_manager.replicas.get(where)
-    return replica is not None and replica.partition.role is Role.LEADER and len(replica.partition.isr) > 1
+    return replica is not None and apis.replica_manager.holds_writes(replica, acks)
 
 
 class _Appended(NamedTuple):
@@ -195,7 +193,7 @@ class _Produce:
         elif self._body.acks == ACKS_LEADER and log.is_flush_due:
             self._waiting[number] = topic, bytes(records[:HEADER_BYTES])
             replica.flush_waiters.append(FlushWaiter(log.log_end_offset, partial(self._acknowledge, number)))
-        manager.appended(replica, written, acknowledge, is_batched=not self._pending.has_fault)
+        manager.appended(replica, written, acknowledge, acks=self._body.acks, is_batched=not self._pending.has_fault)
         return answer
 
     def _note_batch(self, topic: str, number: int, records: Buffer) -> None:

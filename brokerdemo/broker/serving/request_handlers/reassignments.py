@@ -6,7 +6,7 @@ passed to the controller, which elects the preferred replica or, if unclean, any
 Kafka counterparts: KafkaController.alterPartitionReassignments, KafkaController.electLeaders.
 """
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import replace
 
 import trio
@@ -192,30 +192,32 @@ def _rejection(apis: KafkaApis, topic: str, number: int, election_type: int) -> 
 
 
 async def _elect(
-    apis: KafkaApis, due: Iterable[PartitionKey], timeout_s: float, *, unclean: bool
+    apis: KafkaApis, due: Collection[PartitionKey], timeout_s: float, *, unclean: bool
 ) -> dict[PartitionKey, KafkaError | None]:
     """Ask the controller, and wait for the new leaders. Return an error for each partition that has none yet."""
-    left = set(due)
 
-    def elected() -> bool:
-        for where in tuple(left):
-            partition = apis.metadata.partition(*where)
-            if (
-                partition is None
-                or partition.leader == partition.assignment.target[0]
-                or (unclean and partition.leader != NO_LEADER)
-            ):
-                left.discard(where)
-        return not left
+    def is_elected(where: PartitionKey) -> bool:
+        partition = apis.metadata.partition(*where)
+        if partition is None or partition.leader == partition.assignment.target[0]:
+            return True
+        return unclean and partition.leader != NO_LEADER
+
+    def obstacle(where: PartitionKey) -> KafkaError | None:
+        """Return the error for a preferred replica that has died or fallen behind before it could take over."""
+        return None if unclean else _rejection(apis, *where, PREFERRED)
+
+    def has_ended(where: PartitionKey) -> bool:
+        return is_elected(where) or obstacle(where) is not None
 
     reason = "the controller has not elected the leader yet"
     with trio.move_on_after(timeout_s):
         try:
-            await request_elections(apis, ElectionRequest(frozenset(left), unclean=unclean))
-            await apis.metadata.until(elected, timeout_s)
+            await request_elections(apis, ElectionRequest(frozenset(due), unclean=unclean))
+            await apis.metadata.until_each(due, has_ended, timeout_s)
         except (KafkaError, *OUTCOME_UNKNOWN) as error:
             reason = str(error)
-    return {where: KafkaError(ErrorCode.REQUEST_TIMED_OUT, reason) for where in left}
+    timed_out = KafkaError(ErrorCode.REQUEST_TIMED_OUT, reason)
+    return {where: obstacle(where) or timed_out for where in due if not is_elected(where)}
 
 
 async def request_elections(apis: KafkaApis, request: ElectionRequest) -> None:

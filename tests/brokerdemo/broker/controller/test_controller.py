@@ -27,8 +27,8 @@ async def test_one_controller_and_its_successor(cluster: Any) -> None:
         assert (led["broker"], led["leader_epoch"]) == (state.leader, state.leader_epoch)
         assert (state.leader_epoch, state.controller_epoch) == (1, 1), "written by the controller that stopped"
         assert gone not in state.isr
-    planned = cluster.events.all(since, event="assignment_planned")[0]
-    assert (planned["moves"], planned["lower_bound"], len(planned["partitions"])) == (0, 0, 3)
+    plans = cluster.events.all(since, event="assignment_planned")[:2]  # the smaller ISRs, and then the new leader
+    assert [(plan["moves"], plan["lower_bound"], len(plan["partitions"])) for plan in plans] == [(0, 0, 2), (0, 0, 1)]
     assert (await cluster.events.first(since, event="assignment_written"))["zxid"] > 0
     elected = cluster.events.all(event="controller_elected")
     assert len({e["controller_epoch"] for e in elected}) == len(elected)

@@ -224,7 +224,7 @@ async def test_a_request_visits_each_partition_a_few_times_during_a_failover(
     cache, pending = cache_after_a_death(takes_shortcuts=takes_shortcuts), Mock(listener=PLAINTEXT)
     pending.connection.client_software, pending.answer.return_value = "", None
     apis = Mock(metadata=cache, produces=InOrder(), disconnect_if_fenced=AsyncMock(return_value=False))
-    apis.replica_manager.stopping, apis.verifier.check = False, AsyncMock()
+    apis.replica_manager.replicas, apis.verifier.check = {}, AsyncMock()
     monkeypatch.setattr(metadata, "create_missing_topics", AsyncMock(return_value={}))
     monkeypatch.setattr(produce, "_Produce", lambda *_: Mock(run=pending.answer))
     if kind == "produce":

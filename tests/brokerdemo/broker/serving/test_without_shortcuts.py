@@ -259,6 +259,7 @@ async def test_the_next_request_does_not_end_the_wait_of_a_fetch(cluster: Cluste
 )
 async def test_how_long_a_stopping_broker_stays(autojump_clock, takes_shortcuts, stopping, stays_s) -> None:
     replicas = Mock(broker_id=1, leads=[("orders", 0)], metadata=MetadataCache(takes_shortcuts=takes_shortcuts))
+    replicas.lacking_unreplicated = set
     for broker_id in (1, 2):
         replicas.metadata.put_broker(broker_id, Mock())
 

@@ -17,11 +17,16 @@ FINISHED_MAX = 1000
 
 
 def move_steps(
-    view: ControllerView, topics: Topics, moves: Moves, electing: AbstractSet[PartitionKey]
+    view: ControllerView,
+    topics: Topics,
+    moves: Moves,
+    electing: AbstractSet[PartitionKey],
+    handing_over: AbstractSet[PartitionKey],
 ) -> Iterator[Step]:
     """Yield the steps that begin the `moves`, finish the complete moves of `topics`, and delete an operator's request.
 
-    `electing` are the partitions whose states an earlier write of the same plan changes.
+    An earlier write of the same plan changes the leaders or ISRs of the partitions `electing`, and the handovers of the
+    partitions `handing_over`. The moves of the latter finish in a later plan.
     """
     begun_by_topic: dict[str, dict[int, ReplicaAssignment]] = {}
     for (name, partition), target in moves.plan.assignments.items():
@@ -31,7 +36,8 @@ def move_steps(
     live = view.live
     for name in sorted({*topics, *begun_by_topic, *moves.by_hand}):
         topic, begun = view.topics[name], begun_by_topic.get(name, {})
-        finished = dict(islice(_complete_moves(topic, live, superseded=begun.keys()), FINISHED_MAX))
+        complete = _complete_moves(topic, live, superseded=begun.keys())
+        finished = dict(islice(((p, final) for p, final in complete if (name, p) not in handing_over), FINISHED_MAX))
         changed = begun | finished
         value = _updated(view, topic.topic, changed, is_by_hand=name in moves.by_hand)
         if not changed and value == topic.topic:

@@ -6,6 +6,7 @@ does not judge whether a plan is correct.
 
 import json
 import random
+from collections.abc import Container
 from dataclasses import replace
 
 from brokerdemo.broker import znodes
@@ -82,7 +83,7 @@ class ModelTree(SimulatedZooKeeper):
         return Controller(broker_id, epoch), stat.version + 1
 
     def catch_up(self) -> bool:
-        """Add all live replicas to the ISRs, as leaders do once they have caught up. Return True if an ISR changed."""
+        """Let all live replicas catch up, so that they join the ISRs or are ready to lead. Return True if any did."""
         joined = False
         for name in self.children(znodes.TOPICS):
             partitions = self.topic(name).partitions
@@ -94,7 +95,14 @@ class ModelTree(SimulatedZooKeeper):
                     new = replace(state, isr=isr, broker_epochs=epochs)
                     self.put(znodes.state_path(name, partition), new.encode())
                     joined = True
+                elif state.leader in self.workers and (new := with_ready_successor(state, self._running)) != state:
+                    self.put(znodes.state_path(name, partition), new.encode())
+                    joined = True
         return joined
+
+    @property
+    def _running(self) -> set[int]:
+        return self.workers.keys() - self.lagging
 
     # --- actions of the controller loop
 
@@ -145,6 +153,14 @@ class ModelTree(SimulatedZooKeeper):
 
     def topic(self, name: str) -> Topic:
         return Topic.decode(self.nodes[znodes.topic_path(name)][0])
+
+
+def with_ready_successor(state: PartitionState, running: Container[int]) -> PartitionState:
+    """Return the state that a leader writes in a handover: the best successor that is `running` is ready."""
+    if state.handover is None or state.handover.ready is not None:
+        return state
+    ready = next((b for b in state.handover.successors if b in running), None)
+    return replace(state, handover=replace(state.handover, ready=ready))
 
 
 def run_until_idle(

@@ -32,6 +32,7 @@ from brokerdemo.kafka.api.reassignments import ReassignablePartition, Reassignab
 from brokerdemo.kafka.api.topics import CreatePartitionsTopic
 
 from .controller_loops import SESSION_TIMEOUT_S, Cluster
+from .model_tree import with_ready_successor
 from .simulated_zookeeper import Operation, SimulatedZooKeeper
 
 DRAIN_WITHIN_S = 90
@@ -143,7 +144,7 @@ class AdministeredCluster(Cluster):
         return node and PartitionState.decode(node[0])
 
     async def _catch_up(self) -> None:
-        """Add running followers to the ISRs, as leaders do, and tell the brokers, as their metadata watches do."""
+        """Write ISRs and ready successors as leaders do, and tell the brokers as their metadata watches do."""
         while True:
             zxid, live = self.server.zxid, self.registered()
             for name, topic in self.server.topics().items():
@@ -152,8 +153,10 @@ class AdministeredCluster(Cluster):
                     if not state or state.leader not in self.running:
                         continue
                     joining = {b: live[b] for b in assignment.target if b in self.running and b not in state.isr}
-                    if joining and state.broker_epochs[state.leader] == live[state.leader]:
-                        state = replace(state, isr=(*state.isr, *joining), broker_epochs=state.broker_epochs | joining)
+                    new = replace(state, isr=(*state.isr, *joining), broker_epochs=state.broker_epochs | joining)
+                    new = with_ready_successor(new, self.running)
+                    if new != state and state.broker_epochs[state.leader] == live[state.leader]:
+                        state = new
                         version = self.server.apply(0, [coordination.Set(path, state.encode())])[0].version
                         for broker in self.running:
                             self.nursery.start_soon(self._deliver, self.loops[broker], name, number, state, version)

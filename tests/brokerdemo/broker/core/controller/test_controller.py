@@ -9,6 +9,7 @@ import pytest
 import coordination
 from brokerdemo.broker import znodes
 from brokerdemo.broker.core.controller import elections, replica_moves
+from brokerdemo.broker.core.controller.agenda import agenda
 from brokerdemo.broker.core.controller.controller import Controller
 from brokerdemo.broker.core.controller.model import (
     MULTI_BYTES_MAX,
@@ -108,8 +109,9 @@ def test_leadership_returns_only_after_the_replica_is_in_the_isr() -> None:
     plans = run_until_idle(tree, controller, version, 9_999)
     assert facts(plans, "assignment_written") == [], "its clients may not be able to connect yet"
     assert controller.next_deadline() == 10_000
-    (plan,) = run_until_idle(tree, controller, version, 10_000)
-    assert facts([plan], "assignment_written")[0]["changes"] == [["t", 0, 1, 2]]
+    request, election = run_until_idle(tree, controller, version, 10_000)
+    assert [request.facts, *(multi.facts for multi in request.multis)] == [(), ()], "only the election is reported"
+    assert facts([election], "assignment_written")[0]["changes"] == [["t", 0, 1, 2]]
 
 
 def test_a_bounced_broker_is_reported_and_does_not_lead() -> None:
@@ -399,6 +401,23 @@ def test_a_broker_gets_its_share_although_it_returns_before_the_holders() -> Non
     assert held(tree) == {1: 4, 2: 4, 3: 4}
 
 
+def test_a_handover_outlives_its_request_and_its_controller_and_is_on_the_agenda() -> None:
+    settings = ControllerSettings(auto_leader_rebalance=False)
+    tree, controller, version = cluster(3, HOME)
+    tree.change_partition("t", 0, ReplicaAssignment((3, 1, 2)))
+    tree.lagging.add(3)
+    tree.put(znodes.PREFERRED_REPLICA_ELECTION, ElectionRequest(frozenset({("t", 0)})).encode())
+    run_until_idle(tree, controller, version, settings=settings)
+    assert znodes.PREFERRED_REPLICA_ELECTION not in tree.nodes
+    assert tree.states("t")[0].leader == 1
+    assert agenda(tree.view(version, settings)) == ["the next leaders of t/0 to take over"]
+    tree.lagging.clear()
+    controller, version = tree.elect(2)
+    run_until_idle(tree, controller, version, settings=settings)
+    assert tree.states("t")[0].leader == 3
+    assert agenda(tree.view(version, settings)) == []
+
+
 def test_a_leader_that_resigns_keeps_its_place_and_returns_after_the_delay() -> None:
     tree, controller, version = cluster(3, HOME)
     tree.put(znodes.PREFERRED_REPLICA_ELECTION, ElectionRequest(frozenset({("t", 0)}), resigning=1).encode())
@@ -468,7 +487,7 @@ def test_a_move_ends_although_another_replica_is_away() -> None:
     tree.stop(2)
     run_until_idle(tree, controller, version, 9_000)
     plans = run_until_idle(tree, controller, version, 10_000)
-    assert facts(plans, "replica_moves_finished") == [{"partitions": ["t/0", "t/1"]}]
+    assert facts(plans, "replica_moves_finished") == [{"partitions": ["t/1"]}, {"partitions": ["t/0"]}]
     assert all(1 not in a.replicas and not a.moving for a in tree.topic("t").partitions.values())
 
 

@@ -1,5 +1,7 @@
 """The controller's invariants under random histories of deaths, restarts, elections and partly written plans."""
 
+from dataclasses import replace
+
 import pytest
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
@@ -42,7 +44,12 @@ class Histories(RuleBasedStateMachine):
         for partition, state in after.items():
             if partition in before and state != before[partition]:
                 old = before[partition]
-                assert state.leader_epoch == old.leader_epoch + 1, "each transition increments the leader epoch"
+                if replace(state, handover=old.handover) == old:
+                    continue
+                assert state.leader_epoch == old.leader_epoch + 1, "each other transition increments the leader epoch"
+                if state.leader != old.leader and old.leader in self.tree.workers:
+                    has_restarted = self.tree.workers[old.leader].epoch != old.broker_epochs[old.leader]
+                    assert has_restarted or state.leader == old.ready_successor, "a live leader hands over"
                 assert state.controller_epoch >= old.controller_epoch, "the controller epoch never decreases"
                 if state.leader == -1:
                     assert state.isr == old.isr, "the last ISR is kept"

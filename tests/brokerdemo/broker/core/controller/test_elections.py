@@ -1,9 +1,11 @@
 """Leader elections as a table: the new leader and ISR after each kind of failure or reassignment."""
 
+from dataclasses import replace
+
 import pytest
 
-from brokerdemo.broker.core.controller.elections import first_state, next_state
-from brokerdemo.broker.znodes import NEVER_A_MEMBER, PartitionState, ReplicaAssignment
+from brokerdemo.broker.core.controller.elections import first_state, is_at_rest, next_state
+from brokerdemo.broker.znodes import NEVER_A_MEMBER, Handover, PartitionState, ReplicaAssignment
 
 HOME = ReplicaAssignment((1, 2, 3))
 MOVING = ReplicaAssignment((1, 4, 3, 2), adding=(4,), removing=(2,))
@@ -13,6 +15,10 @@ def state(
     leader: int, isr: tuple[int, ...], epochs: dict[int, int] | None = None, leader_epoch: int = 5
 ) -> PartitionState:
     return PartitionState(leader, leader_epoch, isr, 1, {b: 10 + b for b in isr} if epochs is None else epochs)
+
+
+def handing_over(leader: int, isr: tuple[int, ...], *successors: int, ready: int | None = None) -> PartitionState:
+    return replace(state(leader, isr), handover=Handover(successors, ready))
 
 
 def live(*brokers: int, bounced: tuple[int, ...] = ()) -> dict[int, int]:
@@ -55,7 +61,9 @@ def test_next_state(
     brokers: dict[int, int],
     expected: tuple[int, tuple[int, ...]] | None,
 ) -> None:
-    after = next_state(assignment, before, brokers, controller_epoch=7, return_to_preferred=True)
+    after = next_state(
+        assignment, before, brokers, controller_epoch=7, return_to_preferred=True, waits_for_handover=False
+    )
     if expected is None:
         assert after is None
         return
@@ -65,6 +73,58 @@ def test_next_state(
     assert after.controller_epoch == 7
     if after.leader != -1:
         assert after.broker_epochs == {b: brokers[b] for b in after.isr}
+
+
+ALL, MOVED = (1, 2, 3), (1, 2, 3, 4)
+HANDOVERS = {
+    # assignment, state, options: expected leader, ISR, leader epoch and handover, or None
+    "only the preferred replica succeeds a leader that may stay": (
+        (HOME, state(2, ALL), {"return_to_preferred": True}),
+        (2, ALL, 5, Handover((1,))),
+    ),
+    "any member of the new ISR succeeds a leader that must go": (
+        (MOVING, state(2, MOVED), {}),
+        (2, MOVED, 5, Handover((1, 4, 3))),
+    ),
+    "the controller waits for the leader": ((HOME, handing_over(2, ALL, 1), {}), None),
+    "a resigning leader is not kept because it is preferred": (
+        (HOME, handing_over(1, ALL, 2), {"return_to_preferred": True}),
+        None,
+    ),
+    "the ready successor leads": ((HOME, handing_over(2, ALL, 1, ready=1), {}), (1, ALL, 6, None)),
+    "a later successor is ready": ((MOVING, handing_over(2, MOVED, 1, 4, 3, ready=3), {}), (3, (1, 3, 4), 6, None)),
+    "a dead follower leaves at once": (
+        (HOME, handing_over(2, ALL, 1), {"live": live(1, 2)}),
+        (2, (1, 2), 6, Handover((1,))),
+    ),
+    "the ready successor has restarted": (
+        (HOME, handing_over(2, ALL, 1, ready=1), {"live": live(*ALL, bounced=(1,))}),
+        (2, (2, 3), 6, None),
+    ),
+    "the ready successor stops too": (
+        (HOME, handing_over(1, ALL, 2, 3, ready=2), {"stopping": {1, 2}}),
+        (1, (1, 3), 6, Handover((3,))),
+    ),
+    "all brokers stop": ((HOME, handing_over(1, ALL, 2, 3, ready=2), {"stopping": {1, 2, 3}}), (1, ALL, 5, None)),
+    "a dead leader is not waited for": ((HOME, handing_over(1, ALL, 3), {"live": live(2, 3)}), (2, (2, 3), 6, None)),
+    "the ready successor of a dead leader has the most records": (
+        (HOME, handing_over(1, ALL, 2, 3, ready=3), {"live": live(2, 3), "return_to_preferred": True}),
+        (3, (2, 3), 6, None),
+    ),
+}
+
+
+@pytest.mark.parametrize(("given", "expected"), HANDOVERS.values(), ids=HANDOVERS)
+def test_handover(given, expected) -> None:
+    assignment, before, options = given
+    options = {"live": live(*MOVED), "return_to_preferred": False} | options
+    after = next_state(assignment, before, controller_epoch=7, **options)
+    assert (after and (after.leader, tuple(sorted(after.isr)), after.leader_epoch, after.handover)) == expected
+
+
+def test_a_partition_is_not_at_rest_during_a_handover() -> None:
+    assert is_at_rest(HOME, state(1, ALL), live(*ALL))
+    assert not is_at_rest(HOME, handing_over(1, ALL, 2), live(*ALL))
 
 
 def test_leadership_stays_when_rebalancing_is_off() -> None:
@@ -78,7 +138,9 @@ def test_a_stopping_broker_hands_over() -> None:
             HOME, before, live(1, 2, 3), controller_epoch=7, return_to_preferred=True, stopping=frozenset(stopping)
         )
 
-    handed_over = after(state(1, (1, 2, 3)), {1})
+    requested = after(state(1, (1, 2, 3)), {1})
+    assert requested == handing_over(1, (1, 2, 3), 2, 3)
+    handed_over = after(handing_over(1, (1, 2, 3), 2, 3, ready=2), {1})
     assert handed_over is not None
     assert (handed_over.leader, handed_over.isr) == (2, (2, 3))
     assert after(state(1, (1,)), {1}) is None, "nobody else has the records"

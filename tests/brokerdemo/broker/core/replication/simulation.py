@@ -4,6 +4,7 @@ The brokers are real `Partition` state machines over in-memory logs, and the con
 model of the znodes. `Simulation(seed).run()` raises AssertionError as soon as one of these invariants is broken:
 
 - A record that was acknowledged with acks=all is committed at its offset.
+- A successor that is elected in a handover has every record that its leader has acknowledged with acks=1.
 - A record that any replica ever considered committed stays committed on all of them.
 - A leader epoch has one leader, and a follower never truncates below its own high watermark.
 - An ISR never includes a broker that is not a replica.
@@ -20,7 +21,8 @@ from brokerdemo.broker.core.controller.elections import first_state, next_state
 from brokerdemo.broker.core.replication.leader_epochs import EpochEnd, diverging, truncation_offset
 from brokerdemo.broker.core.replication.partition import NOT_ASSIGNED, IsrChange, Partition, ReplicationSettings, Role
 from brokerdemo.broker.core.replication.producer_state_manager import RejectedBatches
-from brokerdemo.broker.znodes import ReplicaAssignment
+from brokerdemo.broker.znodes import PartitionState, ReplicaAssignment
+from brokerdemo.kafka.api.produce import ACKS_ALL, ACKS_LEADER
 from brokerdemo.kafka.errors import ErrorCode
 from tests.brokerdemo.broker.core.replication.simulated_producer import Log, SimulatedProducer
 
@@ -75,6 +77,7 @@ class Simulation:
         self.committed: list[tuple[int, int]] = []
         self.leaders: dict[int, int] = {}
         self.acked: dict[int, int] = {}
+        self.unreplicated: dict[tuple[int, int], int] = {}  # the offset of each record that was written with acks=1
         self.value = 0
         self.producer = SimulatedProducer(self)
         self.log: list[str] = []
@@ -108,9 +111,19 @@ class Simulation:
             intact_since=self.intact_since,
         )
         if new is not None:
+            self.check_handover(new)
             self.state, self.version = new, self.version + 1
             self.log.append(f"controller writes {new} version {self.version}")
             self.check_isr()
+
+    def check_handover(self, new: PartitionState) -> None:
+        old = self.state
+        is_planned = new.leader != old.leader and self.live.get(old.leader, -1) == old.broker_epochs.get(old.leader)
+        if is_planned and self.nodes[new.leader].registered == self.live[new.leader] and self.nodes[new.leader].acts:
+            records = self.nodes[new.leader].log.records
+            for record, offset in self.unreplicated.items():
+                if record[0] == old.leader_epoch:
+                    assert records[offset : offset + 1] == [record], f"{new} loses {record}"
 
     # --- brokers
 
@@ -203,12 +216,15 @@ class Simulation:
     def produce(self, node: Node) -> None:
         partition = node.partition
         assert partition is not None
-        if partition.produce_error(-1) is not ErrorCode.NONE:
+        acks = self.random.choice((ACKS_ALL, ACKS_LEADER))
+        if partition.produce_error(acks) is not ErrorCode.NONE:
             return
         self.value -= 1
-        self.append(node, self.value, lambda error: None)
+        if acks == ACKS_LEADER:
+            self.unreplicated[partition.leader_epoch, self.value] = node.log.end
+        self.append(node, self.value, lambda error: None, acks)
 
-    def append(self, node: Node, value: int, done: Callable[[ErrorCode], None]) -> None:
+    def append(self, node: Node, value: int, done: Callable[[ErrorCode], None], acks: int = ACKS_ALL) -> None:
         partition = node.partition
         assert partition is not None
         record, offset = (partition.leader_epoch, value), node.log.end
@@ -220,7 +236,7 @@ class Simulation:
             done(error)
 
         node.log.append([record])
-        partition.appended(node.log.end)
+        partition.appended(node.log.end, acks)
         partition.wait_for(node.log.end, acknowledge)
         self.log.append(f"{node.broker_id} appends {record} at {offset}")
         self.after(node)
@@ -294,6 +310,7 @@ class Simulation:
     ) -> None:
         partition = node.partition
         assert partition is not None
+        partition.heard_ms = {**partition.heard_ms, replica: self.now_ms}
         if partition.leader_error(leader_epoch) is not ErrorCode.NONE:
             return
         parted = diverging(last_epoch, offset, node.log.end_of(last_epoch))
