@@ -5,7 +5,6 @@ All values are immutable, so a change can keep the old one and a copy of the who
 
 from collections.abc import Mapping, Sequence
 from enum import Enum, auto
-from types import MappingProxyType
 from typing import Final, Literal, NamedTuple
 
 from brokerdemo.common.topic_partition import TopicPartition
@@ -165,7 +164,7 @@ class Partition(NamedTuple):
     """For an offline partition: the brokers whose return it waits for. One of them may be enough."""
     original: tuple[int, ...] = ()
     """During a reassignment: the replicas before it."""
-    started: Mapping[int, int] = MappingProxyType({})
+    started: Mapping[int, int] = frozendict()
     """For each broker, the latest leader epoch in which it has begun to lead or to follow."""
     is_assigned: bool = False
     """False while `replicas` is only inferred from `started`."""
