@@ -102,7 +102,8 @@ class FaultKind:
     is_lasting: ClassVar[bool] = False
     """True if it is in effect until it is healed. A kill acts only once, even though the process stays down."""
     is_instant: ClassVar[bool] = False
-    """True if it is recorded as healed at the instant at which it is injected, because it leaves nothing to undo."""
+    """True if it is recorded as healed at the instant at which it is injected, because it leaves nothing to undo.
+    Such a fault needs a `kind` of its own, because `fault_healed` has no other field that identifies it."""
     checks_partitions: ClassVar[bool] = True
     """True if the partitions are checked after it, which dates the moments of the recovery."""
     is_silent: ClassVar[bool] = False
@@ -122,7 +123,7 @@ class FaultKind:
     def from_json(cls, fault: Mapping[str, Any]) -> Self:
         """Take the parameters from an event, a report or an entry of `status`. They are not checked."""
         # The details of `disk` and `exit` are in a field of that name.
-        details = {**fault, **fault.get(cls.kind, {})}
+        details = {**fault, **fault.get("disk", {}), **fault.get("exit", {})}
         return cls(**{it.name: details[it.name] for it in fields(cls) if details.get(it.name) is not None})
 
     @classmethod

@@ -289,7 +289,7 @@ def kind_of(fault: Mapping[str, Any]) -> FaultKind:
         key = f"{key} {fault[key]['kind']}"
     elif key == Kill.key and SIGNALS.get(fault.get("signal", "")) is Effect.SHUTS_DOWN:
         key = Terminate.key
-    return (KINDS.get(key) or _unknown(fault["kind"])).from_json(fault)
+    return (KINDS.get(key) or _class_of(fault["kind"])).from_json(fault)
 
 
 def is_znode_deletion(fault: Mapping[str, Any]) -> bool:
@@ -297,6 +297,9 @@ def is_znode_deletion(fault: Mapping[str, Any]) -> bool:
 
 
 @cache
-def _unknown(name: str) -> type[FaultKind]:
-    """Return a class for a kind of which only a name is known, as `disk` is in `fault_healed`."""
+def _class_of(name: str) -> type[FaultKind]:
+    """Return the only class whose events have this `kind`, or else one that has nothing but that name."""
+    match [kind for kind in KINDS.values() if kind.kind == name]:
+        case [only]:
+            return only
     return type("Unknown", (ProcessFault,), {"kind": name, "name": name, "happens": f"get[s|] {name}"})

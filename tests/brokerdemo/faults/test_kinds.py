@@ -14,6 +14,7 @@ from brokerdemo.faults import kinds
 from brokerdemo.faults.active import lasting_fault
 from brokerdemo.faults.base import BOTH, IN, OUT, Effect
 from brokerdemo.faults.kinds import KINDS, class_named, kind_of
+from brokerdemo.observe.model.fault import healed_event
 from brokerdemo.observe.statements.types import FaultBegan
 from brokerdemo.observe.statements.wording import say
 from brokerdemo.scenario import Brokers, Cluster
@@ -22,8 +23,8 @@ from brokerdemo.scenario import Brokers, Cluster
 def event_of(kind):
     """Return an event with all the details that a fault of this kind can have."""
     event = {"kind": kind.kind, "target": 2, "peers": [1, 3], "delay_ms": 50, "jitter_ms": 20, "znode": "/master"}
-    variant = kind.key.partition(" ")[2]
-    details = {kind.kind: {"kind": variant, "delay_ms": 50, "reason": "EIO"}} if variant else {}
+    field, _, variant = kind.key.partition(" ")
+    details = {field: {"kind": variant, "delay_ms": 50, "reason": "EIO"}} if variant else {}
     return event | details | getattr(kind, "arguments", {})
 
 
@@ -35,6 +36,7 @@ def test_a_kind_of_fault_is_complete(kind):
     texts = [say(FaultBegan((2,), event)), say(FaultBegan((2, 3), event)), fault.text(kind.caption, 2), fault.title]
     assert all(texts)
     assert set("{[").isdisjoint("".join([*texts, fault.badge()]))
+    assert kind_of(healed_event({**event, "fault": "f1"})).is_instant == kind.is_instant
     if kind.method:
         assert hasattr(Cluster, kind.method)
         assert hasattr(Brokers, kind.method)
@@ -83,7 +85,7 @@ def test_the_parameters_are_frozen():
 @pytest.mark.parametrize(
     ("key", "parameters", "says"),
     [
-        ("disk", {}, "use disk slow, disk full or disk failing"),
+        ("disk", {}, "use disk slow, disk full"),
         ("exit", {}, "'exit' is not a kind of fault"),
         ("disk slow", {}, "disk slow needs the delay"),
         ("disk full", {"delay_ms": 5}, "disk full takes no delay_ms"),
