@@ -22,9 +22,9 @@ LAYERS = {
         "kafka",
         "broker.znode_value kafka.client",
         "broker.znodes",
-        "broker.core broker.migrations",
+        "broker.core",
         "broker.storage",
-        "broker.settings",
+        "broker.migrations broker.settings",
         "broker",
         # Running and watching a cluster.
         "faults",

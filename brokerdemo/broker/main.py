@@ -290,6 +290,7 @@ class Broker:
         )
         self._channel.take_sample = partial(sample_of, self._apis)
         nursery.start_soon(HangingTransactions(self._apis, brokers).run)
+        nursery.start_soon(self.replicas.checker.run, brokers.ask_replica)
 
     async def _end_on_stop(self, everything: trio.CancelScope) -> None:
         await self._stop.wait()

@@ -5,7 +5,8 @@ version 0. They cannot detect a newer version either, but they do reject a direc
 migration to a format that they would misread must therefore turn `owner` into a directory.
 
 `meta.properties` also holds the ids of the cluster and the broker that the data belongs to. Data from an earlier
-release gets them when its broker first joins. This needs no new version, because earlier releases ignore these lines.
+release gets them when its broker first joins. From version 2 on, the file ends with a checksum. If that is wrong, the
+file counts as missing, and so every migration must leave alone what it has already migrated.
 
 The format version in /master_epoch applies to the whole cluster. No broker of any release becomes the controller if it
 does not know that version.
@@ -13,6 +14,7 @@ does not know that version.
 Kafka counterpart: BrokerMetadataCheckpoint.
 """
 
+import re
 import uuid
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
@@ -20,12 +22,19 @@ from pathlib import Path
 
 import coordination
 from brokerdemo.broker import znodes
+from brokerdemo.broker.storage import power_cuts
+from brokerdemo.broker.storage.checksums import read_file, verified, with_checksum
+from brokerdemo.broker.storage.log_directory import HIGH_WATERMARKS, OFFSET_FILE, LogDirectory
 from brokerdemo.broker.znode_value import VALUE_VERSION, ZnodeValueError
 from brokerdemo.broker.znodes import ClusterId, Config, MasterEpoch
 from coordination.durable_file import replace_file
 from coordination.storage.errors import StorageError, check_version
 
 VERSION_FILE = "meta.properties"
+_CHECKSUMS_SINCE = 2
+_CHECKSUM_LINE = re.compile(rb"^[0-9a-f]{8}$", re.MULTILINE)
+_OFFSET_WITHOUT_CHECKSUM = re.compile(rb"0\n1\n(\d+)\n")
+_OFFSETS_WITHOUT_CHECKSUM = re.compile(rb"0\n\d+\n([\w.-]+ \d+ \d+( [\w-]{22})?\n)*")
 
 
 def migrate(directory: Path) -> None:
@@ -51,15 +60,18 @@ def _version(path: Path) -> int:
 
 
 def _properties(path: Path) -> dict[str, str]:
-    try:
-        lines = path.read_text(errors="replace").splitlines()
-    except FileNotFoundError:
-        return {}
-    return dict(line.split("=", 1) for line in lines if "=" in line)
+    """Return the properties in the file, or none if it is missing or damaged."""
+    data = read_file(str(path))
+    lines = data.decode(errors="replace").splitlines()
+    properties = dict(line.split("=", 1) for line in lines if "=" in line)
+    has_checksum = properties.get("version") == str(_CHECKSUMS_SINCE) or _CHECKSUM_LINE.search(data)
+    return {} if has_checksum and verified(data) is None else properties
 
 
 def _write_properties(path: Path, changes: dict[str, str], *, sync: bool) -> None:
-    replace_file(path, "".join(f"{key}={value}\n" for key, value in (_properties(path) | changes).items()), sync=sync)
+    properties = {"version": str(VERSION)} | _properties(path) | changes
+    lines = "".join(f"{key}={value}\n" for key, value in properties.items())
+    replace_file(path, with_checksum(lines.encode()), sync=sync)
 
 
 def stored_cluster_id(directory: Path) -> str:
@@ -90,7 +102,26 @@ def _let_logs_keep_their_clean_offsets(directory: Path) -> None:
     old.unlink()
 
 
-MIGRATIONS: tuple[Callable[[Path], None], ...] = (_let_logs_keep_their_clean_offsets,)
+def _add_checksums(directory: Path) -> None:
+    """Give each checkpoint of offsets a checksum, after correcting the offsets that would now pass for damage."""
+    for log in power_cuts.log_directories(directory):
+        files, stored = LogDirectory(str(log), b""), power_cuts.stored_offsets(log)
+        for path in (files.start_path, files.clean_path, files.recovery_point_path):
+            if (found := _OFFSET_WITHOUT_CHECKSUM.fullmatch(read_file(path))) is None:
+                continue
+            offset = int(found[1])
+            if path == files.recovery_point_path:
+                offset = min(offset, stored.stop)
+            elif path == files.start_path and not stored.start <= offset <= stored.stop:
+                # Series 0.2 kept that offset when a log lost its end, and so hid the records that were appended
+                # afterwards. Nothing tells them from the deleted ones, so all become readable.
+                offset = stored.start
+            replace_file(path, with_checksum(OFFSET_FILE % offset))
+    if _OFFSETS_WITHOUT_CHECKSUM.fullmatch(content := read_file(str(directory / HIGH_WATERMARKS))):
+        replace_file(directory / HIGH_WATERMARKS, with_checksum(content))
+
+
+MIGRATIONS: tuple[Callable[[Path], None], ...] = (_let_logs_keep_their_clean_offsets, _add_checksums)
 """The migrations in order: entry N upgrades a data directory from version N to N + 1."""
 VERSION = len(MIGRATIONS)
 

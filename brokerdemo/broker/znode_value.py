@@ -1,5 +1,6 @@
 """Reads and writes the JSON values of the cluster's znodes, with errors that name the znode and the field."""
 
+import enum
 import json
 from collections.abc import Callable, Iterable, Mapping
 from functools import lru_cache, wraps
@@ -97,6 +98,11 @@ class Reader:
         if not isinstance(value, str):
             raise ZnodeValueError(self._znode, self._prefix + key, value, "expected a string")
         return value
+
+    def choice[Choice: enum.StrEnum](self, key: str, choices: type[Choice]) -> Choice:
+        if (value := self.text(key)) not in choices:
+            raise ZnodeValueError(self._znode, self._prefix + key, value, f"expected one of {', '.join(choices)}")
+        return choices(value)
 
     def flag(self, key: str) -> bool:
         value = self.take(key, False)

@@ -27,8 +27,9 @@
 Kafka counterpart: ZkData (`/master` is its `/controller`, and `/workers` is its `/brokers/ids`).
 """
 
+import enum
 import re
-from collections.abc import Callable, Container, Iterable, Mapping
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from typing import NamedTuple
 from urllib.parse import quote, unquote
@@ -81,6 +82,7 @@ PERSISTENT_PARENTS = (
     DRAINING,
 )
 
+DAMAGED_RANGES_MAX = 10
 NO_LEADER = -1
 UNTHROTTLED = -1
 THIS_REGISTRATION = -1
@@ -407,6 +409,11 @@ class ReplicaAssignment:
     def moving(self) -> bool:
         return bool(self.adding or self.removing)
 
+    @property
+    def only_removes(self) -> bool:
+        """True during a move that removes original replicas, and makes no new copy in their place."""
+        return bool(self.removing) and not self.adding and not set(self.removing).isdisjoint(self.original)
+
 
 @dataclass(frozen=True, slots=True)
 class TopicRequest:
@@ -557,6 +564,29 @@ class Handover:
         return Handover(successors, self.ready if self.ready in successors else None) if successors else None
 
 
+class Repair(enum.StrEnum):
+    """How far the repair of a damaged replica has come; see `core/replication/damage.py`."""
+
+    PENDING = "pending"
+    UNAVAILABLE = "unavailable"
+    """No live replica has the offsets."""
+    GIVEN_UP = "given_up"
+    """An operator has accepted their loss."""
+
+
+class Damage(NamedTuple):
+    """A replica's report of the offsets that its log lacks, as the first and the last offset of each range."""
+
+    offsets: tuple[tuple[int, int], ...]
+    repair: Repair
+
+    @classmethod
+    def of(cls, offsets: Sequence[range], repair: Repair) -> Damage:
+        """Return the report. Its last range covers all further ones, because the state znode must stay small."""
+        ranges = [(each.start, each[-1]) for each in offsets[:DAMAGED_RANGES_MAX]]
+        return cls((*ranges[:-1], (ranges[-1][0], offsets[-1][-1])), repair)
+
+
 @dataclass(frozen=True, slots=True)
 class PartitionState:
     """The value of /topics/<t>/partitions/<p>/state. If there is no leader (-1), `isr` is the last known ISR.
@@ -573,6 +603,9 @@ class PartitionState:
     are its eligible leader replicas and, while it is offline, the broker that led it last.
 
     `handover` is set while the controller waits for a live leader to let a successor catch up.
+
+    Each replica writes its own entry in `damaged`. During a move that only removes replicas, those that remain add
+    themselves to `checked` once they have found their logs whole.
     """
 
     leader: int
@@ -588,6 +621,19 @@ class PartitionState:
     elr: tuple[int, ...] | None = None
     last_leader: int | None = None
     handover: Handover | None = None
+    damaged: Mapping[int, Damage] = frozendict()
+    checked: tuple[int, ...] = ()
+
+    @property
+    def has_whole_member(self) -> bool:
+        """True unless every member of the ISR has reported damage."""
+        return not self.damaged.keys() >= set(self.isr)
+
+    @property
+    def has_unavailable_records(self) -> bool:
+        """True if the leader lacks records that no live replica has."""
+        damage = self.damaged.get(self.leader)
+        return damage is not None and damage.repair is not Repair.PENDING and not self.has_whole_member
 
     @property
     def ready_successor(self) -> int | None:
@@ -630,6 +676,8 @@ class PartitionState:
             **({"elr": list(self.elr)} if self.elr is not None else {}),
             **({"last_leader": self.last_leader} if self.last_leader is not None else {}),
             **({"handover": _handover_to_json(self.handover)} if self.handover is not None else {}),
+            **({"damaged": _damaged_to_json(self.damaged)} if self.damaged else {}),
+            **({"checked": list(self.checked)} if self.checked else {}),
         )
 
     @classmethod
@@ -655,6 +703,7 @@ class PartitionState:
         # An operator may have changed the leader or the ISR, and left the field.
         followers = () if leader == NO_LEADER else set(isr) - {leader}
         handover = _handover(znode, read.take("handover")).among(followers) if "handover" in read else None
+        damaged, checked = _by_broker(znode, "damaged", read.objects("damaged", {}), _damage), read.ids("checked", ())
         return cls(
             leader,
             leader_epoch,
@@ -669,6 +718,8 @@ class PartitionState:
             elr,
             last_leader,
             handover,
+            damaged,
+            checked,
         )
 
 
@@ -698,6 +749,18 @@ def _handover(znode: str, value: object) -> Handover:
     return Handover(read.ids("successors"), read.whole("ready", 0) if "ready" in read else None)
 
 
+def _damaged_to_json(damaged: Mapping[int, Damage]) -> dict[str, object]:
+    return {
+        str(broker): {"offsets": [{"first": first, "last": last} for first, last in offsets], "repair": repair}
+        for broker, (offsets, repair) in sorted(damaged.items())
+    }
+
+
+def _damage(read: Reader) -> Damage:
+    offsets = tuple((each.whole("first", 0), each.whole("last", 0)) for each in read.items("offsets", "ranges"))
+    return Damage(offsets, read.choice("repair", Repair))
+
+
 def _former_member(read: Reader) -> FormerMember:
     return FormerMember._make(read.whole(name, -1) for name in FormerMember._fields)
 
@@ -708,7 +771,7 @@ def _log_end(read: Reader) -> LogEnd:
     return LogEnd(read.whole("broker_epoch", -1), read.whole("leader_epoch", -1), read.whole("offset", -1), uncommitted)
 
 
-def _by_broker[Record: (FormerMember, LogEnd)](
+def _by_broker[Record: (FormerMember, LogEnd, Damage)](
     znode: str, key: str, objects: Mapping[str, object], decode: Callable[[Reader], Record]
 ) -> dict[int, Record]:
     """Decode a JSON object that maps broker ids to records."""

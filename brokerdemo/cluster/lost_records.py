@@ -11,7 +11,7 @@ from pathlib import Path
 
 import trio
 
-from brokerdemo.broker.storage.segment import Segment
+from brokerdemo.broker.storage.segment import DamagedLogError, Segment
 from brokerdemo.cluster.background import Background
 from brokerdemo.cluster.cluster_state import ClusterState
 from brokerdemo.cluster.processes.broker_processes import LocalBrokers
@@ -96,7 +96,7 @@ def _stored_offsets(logs: Mapping[TopicPartition, list[Path]]) -> dict[TopicPart
     longest = dict.fromkeys(logs, range(0))
     for key, directories in logs.items():
         for directory in directories:
-            with suppress(OSError):  # a live broker has just deleted a segment
+            with suppress(OSError, DamagedLogError):  # a live broker has just deleted a segment
                 if segments := _segments(directory):
                     offsets = range(segments[0].base_offset, segments[-1].stored_end_offset())
                     longest[key] = max(longest[key], offsets, key=lambda offsets: offsets.stop)
@@ -109,9 +109,9 @@ def _end_before_epoch(directory: Path, leader_epoch: int) -> int:
     This was the log end offset when the leader was elected, even if it has appended more records since.
     """
     end_offset = 0
-    with suppress(OSError, CorruptBatchError):
+    with suppress(OSError, CorruptBatchError, DamagedLogError):
         for segment in reversed(_segments(directory)):
-            headers = (header for _position, header in segment.headers(0, segment.size_bytes))
+            headers = (header for _position, header in segment.open().headers(0, segment.size_bytes))
             ends = [header.last_offset + 1 for header in headers if header.partition_leader_epoch < leader_epoch]
             if ends:
                 return ends[-1]

@@ -788,6 +788,27 @@ class LogDiscarded(OfBroker, OfPartition):
     """One of the reasons that `log_discard.py` explains, such as `behind_log_start`."""
 
 
+class LogDamaged(OfBroker, OfPartition):
+    """A broker has found that files of one of its logs are damaged or missing."""
+
+    event: Literal["log_damaged"]
+    files: list[str]
+    offsets: list[tuple[int, int]]
+    """The first and last offset of each range that the log lacks. There is none if the files can be rebuilt."""
+
+
+class LogRepaired(OfBroker, OfPartition):
+    """A damaged log is whole again."""
+
+    event: Literal["log_repaired"]
+    rebuilt: list[str]
+    """The files that the broker has rebuilt by itself."""
+    sources: list[int]
+    """The brokers from which it has copied batches."""
+    given_up: list[tuple[int, int]]
+    """The first and last offset of each range that no live replica had, and that an unclean election has given up."""
+
+
 class IsrChanged(OfPartition):
     """The ISR of a partition has changed. The controller removes lost brokers; the leader adds those that caught up."""
 
@@ -1187,6 +1208,8 @@ BrokerEvent = (
     | IsrChanged
     | LogTruncated
     | LogDiscarded
+    | LogDamaged
+    | LogRepaired
     | SessionGivenUp
     | GroupResumed
     | GroupStoodStill
@@ -1266,7 +1289,9 @@ EventName = Literal[
     "isr_changed",
     "leader_started",
     "load_limited",
+    "log_damaged",
     "log_discarded",
+    "log_repaired",
     "log_truncated",
     "login_rejected",
     "mark",

@@ -37,7 +37,7 @@ HEADER_BYTES = _HEADER.size
 LENGTH_OVERHEAD_BYTES = 12
 MAGIC_AT = 16
 _CRC_AT = 17
-_CRC_COVERS_FROM = 21
+CRC_COVERS_FROM = 21
 _ATTRIBUTES_AT = 22  # the lower byte
 
 COMPRESSION_MASK = 0b111
@@ -163,7 +163,7 @@ def batches(buffer: Buffer) -> Iterator[tuple[BatchHeader, memoryview]]:
 
 def check(header: BatchHeader, batch: Buffer) -> None:
     """Raise `CorruptBatchError` if the batch's CRC-32C does not match the one in its header."""
-    crc = crc32c(memoryview(batch)[_CRC_COVERS_FROM:])
+    crc = crc32c(memoryview(batch)[CRC_COVERS_FROM:])
     if crc != header.crc:
         raise CorruptBatchError(
             f"record batch at offset {header.base_offset}: CRC-32C is {crc:08x}, its header says {header.crc:08x}"
@@ -193,7 +193,7 @@ def _sealed(header: BatchHeader, body: Buffer) -> bytes:
     batch = bytearray(HEADER_BYTES)
     batch += body
     _HEADER.pack_into(batch, 0, *header._replace(batch_length=len(batch) - LENGTH_OVERHEAD_BYTES))
-    struct.pack_into(">I", batch, _CRC_AT, crc32c(memoryview(batch)[_CRC_COVERS_FROM:]))
+    struct.pack_into(">I", batch, _CRC_AT, crc32c(memoryview(batch)[CRC_COVERS_FROM:]))
     return bytes(batch)
 
 

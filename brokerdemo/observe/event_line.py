@@ -44,6 +44,8 @@ _TEMPLATES = {
     ev.LeaderStarted: "broker {broker} leads {topic}/{partition} at leader epoch {leader_epoch}",
     ev.FollowerStarted: "broker {broker} follows {topic}/{partition} at leader epoch {leader_epoch}",
     ev.LogDiscarded: "broker {broker} copies {topic}/{partition} again: {reason}",
+    ev.LogDamaged: "broker {broker} finds its log of {topic}/{partition} damaged",
+    ev.LogRepaired: "broker {broker} has repaired its log of {topic}/{partition}",
     ev.PartitionOffline: "{topic}/{partition} has no live replica that is known to be in sync",
     ev.UncleanElection: "broker {leader} leads {topic}/{partition}, and may lack acknowledged records",
     ev.MoveEnded: "{stop} is over",

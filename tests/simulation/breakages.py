@@ -87,16 +87,12 @@ BREAKAGES = {
         "brokerdemo.broker.storage.power_cuts",
         {"if stored_end_offset(directory) < start_offset:": "if False:"},
         also=Breakage(
-            "brokerdemo.broker.storage.log_loader",
-            {"if offset > segments.last.base_offset and": "if False and"},
-            also=Breakage(
-                "brokerdemo.broker.storage.partition_log",
-                {
-                    "files.start_path: self._start.checkpoint,": "files.start_path: 0,",
-                    ", self._start.checkpoint = (": ", _ = (",
-                    "return self._start.offset": "return min(self._start.offset, self.log_end_offset)",
-                },
-            ),
+            "brokerdemo.broker.storage.partition_log",
+            {
+                "files.start_path: self._start.checkpoint,": "files.start_path: 0,",
+                ", self._start.checkpoint = (": ", _ = (",
+                "return self._start.offset": "return min(self._start.offset, self.log_end_offset)",
+            },
         ),
     ),
     "deletes-before-copies-are-synced": Breakage(
@@ -185,6 +181,16 @@ BREAKAGES = {
     ),
     "forgets-aborted-transactions": Breakage(
         "brokerdemo.broker.storage.producer_snapshots", {"self.aborted.write(segments.ends)": "pass"}
+    ),
+    "serves-damaged-batches": Breakage(
+        "brokerdemo.broker.storage.batch_scan", {"crc32c(view[position + CRC_COVERS_FROM : end]) != crc": "False"}
+    ),
+    "takes-holes-for-gaps": Breakage(
+        "brokerdemo.broker.storage.batch_scan",
+        {"return self.gaps.get(offset, offset) >= self.end_offset or offset >= self.unknown_gaps_from": "return True"},
+    ),
+    "trusts-checkpoints": Breakage(
+        "brokerdemo.broker.storage.log_directory", {"if crc32c(content) != checksum:": "if not content:"}
     ),
     "throttles-in-sync-replicas": Breakage(
         "brokerdemo.broker.serving.request_handlers.fetch",

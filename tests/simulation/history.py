@@ -33,6 +33,7 @@ from .deepening_outage import take_down_brokers_in_turn
 from .degradation import Degradation
 from .director import direct, expect
 from .faults import Faults
+from .file_damage import FileDamage
 from .moments import Moments
 from .operations import Operations
 from .parameters import Parameters
@@ -81,6 +82,8 @@ class History:
         self._workload = Workload(cluster, self._ledger)
         self._faults = Faults(cluster, self._workload)
         self._operations = Operations(cluster)
+        self._damage = FileDamage(cluster, replication, self._operations)
+        cluster.observers.append(self._damage)
 
     async def run(self) -> None:
         await self._set_up()
@@ -88,6 +91,10 @@ class History:
         for _ in range(self._random.randint(1, 3)):
             await self._inject_faults()
             await self._expect("the cluster recovers", self._problems_of_cluster)
+        for _ in range(self._cluster.parameters.damage_rounds):
+            await self._damage.run()
+            await self._expect("the damage is repaired", self._problems_of_damage)
+            self._damage.check_repaired()
         if self._cluster.parameters.degradation is not None:
             await Degradation(self._cluster, self._ledger, self._workload).run()
             await self._expect("the cluster recovers", self._problems_of_cluster)
@@ -156,6 +163,9 @@ class History:
 
     def _problems_of_cluster(self) -> Iterator[str]:
         return chain(recovery.problems_of_znodes(self._cluster), recovery.problems_of_brokers(self._cluster))
+
+    def _problems_of_damage(self) -> Iterator[str]:
+        return chain(self._problems_of_cluster(), self._damage.problems())
 
     def _problems_of_logs(self) -> Iterator[str]:
         return chain(self._problems_of_cluster(), recovery.problems_of_logs(self._cluster))

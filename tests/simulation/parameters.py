@@ -62,6 +62,7 @@ FIXED_TOPIC_SETTINGS = {
 LIKE_KAFKA_SHARE = 0.25
 THROTTLED_SHARE = 0.3
 DEGRADED_SHARE = 0.25
+DAMAGED_SHARE = 0.5
 DEGRADATIONS = (
     *("slow_link_to_coordination", "slow_link_to_coordination", "slow_links_between_brokers"),
     *("slow_disk", "crawling_disk", "crawling_link", "dead_broker"),
@@ -97,6 +98,8 @@ class Parameters:
     like_kafka: bool
     """Whether the brokers take no shortcuts, and serve while they are fenced."""
     has_rare_case: bool
+    damage_rounds: int = 0
+    """How often files are damaged. With `like_kafka` none are, because consumers would get the damaged batches."""
     throttle: int = 0
     """The bytes per second of the history's throttles, which is more than its clients write; or 0 if it has none."""
 
@@ -151,7 +154,11 @@ class Parameters:
             settings["fetch.max.bytes"] = rng.choice((1024, 8192))
             settings["group.consumer.assignors"] = "range,uniform"
             settings["group.consumer.migration.policy"] = rng.choice(("bidirectional", "upgrade"))
-        return parameters._with_throttles(rng) if rng.random() < THROTTLED_SHARE else parameters
+        if rng.random() < THROTTLED_SHARE:
+            parameters = parameters._with_throttles(rng)
+        if rng.random() < DAMAGED_SHARE and not parameters.like_kafka:
+            parameters = replace(parameters, damage_rounds=rng.randint(1, 4))
+        return parameters
 
     def _with_throttles(self, rng: random.Random) -> Parameters:
         """Limit the operator's moves. Perhaps also limit the controller's, and any follower that lags."""

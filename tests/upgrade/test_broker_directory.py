@@ -8,12 +8,11 @@ from brokerdemo.broker import migrations
 from brokerdemo.broker.main import run
 from brokerdemo.broker.migrations import VERSION, migrate
 from brokerdemo.broker.settings.startup import StartSettings
-from brokerdemo.broker.storage.log_directory import read_offset
+from brokerdemo.broker.storage.log_directory import HIGH_WATERMARKS, read_offset, read_offsets
 from brokerdemo.broker.storage.log_validator import LogSettings
 from brokerdemo.broker.storage.partition_log import PartitionLog
-from brokerdemo.kafka.record_batch import MAGIC_AT, Record, build
+from brokerdemo.kafka.record_batch import Record, build
 from coordination.durable_file import replace_file
-from coordination.storage.errors import NewerFormatError
 
 TOPIC_ID = b"0123456789abcdef"
 
@@ -36,13 +35,13 @@ def test_an_older_directory_is_migrated_once(released: Path) -> None:
     assert read_offset(f"{released}/a-0/cleaner-offset-checkpoint") == 70
     assert read_offset(f"{released}/b-c-1/cleaner-offset-checkpoint") == 8
     assert not (released / "cleaner-offset-checkpoint").exists()
-    assert (released / "meta.properties").read_text() == f"version={VERSION}\n"
+    assert (released / "meta.properties").read_text().startswith(f"version={VERSION}\n")
     after = contents(released)
     migrate(released)
     assert contents(released) == after
 
 
-@pytest.mark.parametrize("writes", [0, 1, 2])
+@pytest.mark.parametrize("writes", range(5))
 def test_a_kill_in_a_migration_loses_nothing(writes: int, released: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     left = iter(range(writes))
 
@@ -75,23 +74,35 @@ def test_a_broker_rejects_a_newer_directory_and_changes_nothing(
     assert after == before
 
 
-@pytest.mark.parametrize(
-    ("name", "change"),
-    [
-        ("leader-epoch-checkpoint", lambda data: data.replace(b"0\n", b"1\n", 1)),
-        ("partition.metadata", lambda data: data.replace(b"version: 0", b"version: 1")),
-        ("00000000000000000000.txnindex", lambda data: b"\0\1" + bytes(40)),
-        ("00000000000000000000.log", lambda data: data[:MAGIC_AT] + b"\3" + data[MAGIC_AT + 1 :]),
-    ],
-)
-def test_a_log_with_a_file_of_a_newer_version_stays_as_it_is(name, change, tmp_path: Path) -> None:
+@pytest.mark.parametrize(("stored_start", "start"), [(4, 4), (0, 3), (9, 3)])
+def test_a_log_of_version_1_keeps_its_offsets_and_is_not_taken_for_damaged(stored_start, start, tmp_path: Path) -> None:
+    """Version 1 had no checksums, and its log start offset could lie outside the log."""
     about = (tmp_path, "t", 0, TOPIC_ID, LogSettings())
     log = PartitionLog.open(*about)
-    log.append_as_leader(memoryview(build([Record(b"value")])), 0)
+    log.restart_at(3)
+    for _ in range(3):
+        log.append_as_leader(memoryview(build([Record(b"value")])), 0)
     log.close()
-    path = tmp_path / "t-0" / name
-    path.write_bytes(change(path.read_bytes() if path.exists() else b""))
-    before = contents(tmp_path)
-    with pytest.raises(NewerFormatError, match=rf"{name} has the format version"):
-        PartitionLog.open(*about)
-    assert contents(tmp_path) == before
+    for path in (tmp_path / "t-0").glob("*summary"):
+        path.unlink()
+    Path(log.files.start_path).write_text(f"0\n1\n{stored_start:020}\n")
+    Path(log.files.recovery_point_path).write_text("0\n1\n5\n")
+    (tmp_path / HIGH_WATERMARKS).write_text("0\n1\nt 0 5\n")
+    (tmp_path / "meta.properties").write_text("version=1\nbroker.id=7\n")
+    migrate(tmp_path)
+    log = PartitionLog.open(*about)
+    assert (log.log_start_offset, log.flushed_offset, log.log_end_offset) == (start, 5, 6)
+    assert (log.damaged_segments, log.facts.rebuilt) == ([], [])
+    assert read_offsets(f"{tmp_path}/{HIGH_WATERMARKS}") == {("t", 0, b""): 5}
+    assert migrations.stored_broker_id(tmp_path) == 7
+
+
+def test_no_flipped_bit_makes_a_directory_pass_for_a_newer_or_a_foreign_one(tmp_path: Path) -> None:
+    migrate(tmp_path)
+    migrations.store_ids(tmp_path, "cluster", 1)
+    path = tmp_path / "meta.properties"
+    intact = path.read_bytes()
+    for bit in range(8 * len(intact)):
+        path.write_bytes((int.from_bytes(intact) ^ 1 << bit).to_bytes(len(intact)))
+        migrate(tmp_path)
+        assert (migrations.stored_cluster_id(tmp_path), migrations.stored_broker_id(tmp_path)) == ("", None)

@@ -16,6 +16,7 @@ import trio
 
 from brokerdemo.broker.metadata.metadata_cache import MetadataCache
 from brokerdemo.kafka.api import Api
+from brokerdemo.kafka.api.fetch import FETCH, FetchRequest, FetchResponse
 from brokerdemo.kafka.client.connection import Connection, ConnectionEnded
 from coordination.faults.sockets import TcpStream, network
 
@@ -23,6 +24,8 @@ from coordination.faults.sockets import TcpStream, network
 CONNECTIONS_MAX = 32
 RESPONSE_TIMEOUT_S = 30.0  # Kafka's request.timeout.ms
 TIMEOUT_GROWTH_MAX = 4
+# Shorter, because another replica may have the same batches.
+REPLICA_TIMEOUT_S = 10.0
 # The value of SO_LINGER with which closing a socket discards its unsent data.
 DISCARD_ON_CLOSE = struct.pack("ii", 1, 0)
 
@@ -67,6 +70,12 @@ class BrokerRequests:
                 response = await self._ask(leader, api, request, version)
             nursery.cancel_scope.cancel()
         return response
+
+    async def ask_replica(self, broker_id: int, request: FetchRequest) -> FetchResponse | None:
+        """Fetch from any broker. Return None if the connection fails, or the broker does not respond in time."""
+        with trio.move_on_after(REPLICA_TIMEOUT_S), suppress(OSError, ConnectionEnded):
+            return await self._ask(broker_id, FETCH, request, None)
+        return None
 
     def _leads(self, leader: int, partitions: Collection[tuple[str, int]]) -> bool:
         cached = [self._metadata.partition(*where) for where in partitions]

@@ -22,6 +22,7 @@ from brokerdemo.broker.core.replication.partition import Acknowledge, Role
 from brokerdemo.broker.replication.replica import Replica
 from brokerdemo.broker.replication.replica_manager import ReplicaManager
 from brokerdemo.broker.storage.partition_log import Appended
+from brokerdemo.broker.storage.segment import DamagedLogError
 from brokerdemo.broker.timers import Timer, Timers, monotonic_ms
 from brokerdemo.common.internal_topics import partition_of
 from brokerdemo.common.topic_partition import TopicPartition
@@ -89,14 +90,19 @@ class StateLog[State: StoredState]:
         see. They cannot be committed while too few replicas are in sync. With `needs_commit` the wait then continues,
         and without it the wait ends once the remaining in-sync replicas have them.
 
-        An unreadable log counts as a disk failure, which stops the broker, so that another replica can take over.
+        At a damaged batch, the replay waits until the log is repaired or another replica leads. A log that is
+        unreadable for another reason counts as a disk failure, which stops the broker.
         """
         log = self._replica.log
         log.cancel_deferred_deletion()  # it would remove segments during the replay
         offset, end = log.log_start_offset, log.log_end_offset
         try:
             while offset < end and not self.closed:
-                log_slice = log.read(offset, READ_BYTES, end)
+                try:
+                    log_slice = log.read(max(offset, log.log_start_offset), READ_BYTES, end)
+                except DamagedLogError:
+                    await self._replicas.metadata.until(lambda: self.closed or not log.damaged_segments, RECHECK_S)
+                    continue
                 assert log_slice is not None, "there are records before the end"
                 for header, batch in batches(log_slice.read_bytes()):
                     self.state.read_batch(header, batch)

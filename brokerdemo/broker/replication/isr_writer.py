@@ -145,7 +145,7 @@ class IsrWriter:
     def _written(self, write: _Write) -> None:
         replica, state = write.replica, write.change.state
         self._manager.isr_written(replica, write.change)
-        if state.leader != znodes.NO_LEADER and not write.change.only_reports_successor:
+        if state.leader != znodes.NO_LEADER and not write.change.keeps_isr:
             self._manager.channel.emit(
                 {
                     "event": "isr_changed",

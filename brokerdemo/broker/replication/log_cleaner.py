@@ -20,12 +20,13 @@ from brokerdemo.broker.metadata.metadata_cache import read_state
 from brokerdemo.broker.replication.replica import Replica
 from brokerdemo.broker.storage.partition_log import PartitionLog
 from brokerdemo.broker.storage.power_cuts import sync_files
-from brokerdemo.broker.storage.segment import CLEANED, RELATIVE_OFFSET_MAX, Segment
+from brokerdemo.broker.storage.segment import CLEANED, RELATIVE_OFFSET_MAX, DamagedLogError, Segment
 from brokerdemo.broker.timers import wall_ms
 from brokerdemo.kafka.errors import KafkaError
 from brokerdemo.kafka.record_batch import (
     NO_SEQUENCE,
     BatchHeader,
+    Buffer,
     KeyedRecord,
     body_of,
     keyed_records,
@@ -132,6 +133,8 @@ class LogCleaner:
         return self._replicas.get(replica.where) is not replica
 
     def _failed(self, replica: Replica, error: Exception) -> None:
+        if isinstance(error, DamagedLogError):
+            return  # the log is repaired first
         self._retry_s[replica.key] = trio.current_time() + RETRY_S
         self._channel.log(
             "error", "compaction_failed", topic=replica.topic, partition=replica.number, reason=str(error)
@@ -183,7 +186,7 @@ class Cleaner:
         if since_ms < 0:
             return False
         dirty = (segment for segment, end_offset in self._segments if end_offset > self._clean_offset)
-        headers = (header for segment in dirty for _, header in segment.headers(0, segment.size_bytes))
+        headers = (header for segment in dirty for header, _ in segment.batches())
         first = next(headers, None)
         return first is not None and first.max_timestamp_ms < since_ms
 
@@ -208,7 +211,8 @@ class Cleaner:
     @property
     def _is_obsolete(self) -> bool:
         log = self._log
-        return (log.truncations, log.first_offset) != self._log_version or bool(log.files.rejection)
+        has_changed = (log.truncations, log.first_offset) != self._log_version
+        return has_changed or bool(log.files.rejection or log.damaged_segments)
 
     def _steps(self) -> Generator[list[str] | None]:
         if not self._segments:
@@ -223,7 +227,7 @@ class Cleaner:
         for old in _groups(self._segments, self._log.settings.segment_bytes):
             if old[0].base_offset >= end_offset:
                 break
-            new = Segment.cleaned(self._log.directory, old[0].base_offset)
+            new = old[0].rewritten(CLEANED)
             try:
                 for segment in old:
                     yield from self._copy(segment, new, end_offset)
@@ -242,7 +246,7 @@ class Cleaner:
         boundaries = {self._segments[-1][1], *(entry.start_offset for entry in log.leader_epochs.entries)}
         last_of_producer: dict[int, int] = {}
         for segment, _ in self._segments:
-            for _, header in segment.headers(0, segment.size_bytes):
+            for _, header in segment.headers(segment.base_offset):
                 if header.base_offset in boundaries or header.last_offset + 1 in boundaries:
                     self._kept_batches.add(header.base_offset)
                 if header.base_sequence != NO_SEQUENCE and header.producer_id in log.producers.producers:
@@ -278,6 +282,7 @@ class Cleaner:
 
     def _copy(self, segment: Segment, new: Segment, end_offset: int) -> Iterator[None]:
         """Append the records of `segment` that survive compaction to the segment `new`."""
+        batch: Buffer
         for header, batch in segment.batches():
             if not header.is_control and header.last_offset < end_offset:
                 kept: list[KeyedRecord] = []
@@ -304,8 +309,8 @@ class Cleaner:
         return not (record.is_tombstone and has_expired and was_cleaned and self.may_remove_tombstones)
 
     def _batch_of(
-        self, header: BatchHeader, batch: bytes, body: bytes, kept: list[KeyedRecord]
-    ) -> Generator[None, None, bytes]:
+        self, header: BatchHeader, batch: Buffer, body: bytes, kept: list[KeyedRecord]
+    ) -> Generator[None, None, Buffer]:
         """Return the batch rewritten with only the `kept` records, or b"" if it can be dropped."""
         if not kept:
             return with_records(header, b"", kept) if header.base_offset in self._kept_batches else b""

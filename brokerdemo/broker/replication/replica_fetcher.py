@@ -21,6 +21,7 @@ from brokerdemo.broker.core.replication.partition import Role
 from brokerdemo.broker.core.replication.throttle import Limits, ThrottledPartitions
 from brokerdemo.broker.metadata.metadata_cache import LiveBroker
 from brokerdemo.broker.replication.replica import Replica, Replicas
+from brokerdemo.broker.storage.segment import DamagedLogError
 from brokerdemo.broker.znodes import Worker
 from brokerdemo.common.internal_topics import INTERNAL_TOPICS
 from brokerdemo.kafka.api.fetch import (
@@ -369,6 +370,8 @@ class ReplicaFetcher:
                 truncations += 1
             try:
                 error = self._apply_partition(replica, data)
+            except DamagedLogError as failure:
+                error = failure.code  # a truncation waits until the segment has been inspected
             except KafkaError as failure:
                 error = failure.code
                 self._manager.channel.log(

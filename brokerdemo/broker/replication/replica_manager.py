@@ -8,6 +8,7 @@ Kafka counterpart: ReplicaManager.
 
 import os
 from collections.abc import Callable, Container
+from functools import partial
 from pathlib import Path
 
 import trio
@@ -28,6 +29,7 @@ from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.metadata.metadata_cache import MetadataCache, topic_id_bytes
 from brokerdemo.broker.replication.handover_timers import HandoverTimers
 from brokerdemo.broker.replication.isr_writer import IsrWriter
+from brokerdemo.broker.replication.log_checker import LogChecker
 from brokerdemo.broker.replication.log_cleaner import LogCleaner
 from brokerdemo.broker.replication.log_flusher import LogFlusher
 from brokerdemo.broker.replication.replica import Replica
@@ -44,12 +46,12 @@ from brokerdemo.broker.storage.log_directory import (
     HIGH_WATERMARKS,
     LogDirectory,
     read_offsets,
-    read_topic_id,
     remove_discarded,
     write_offsets,
 )
 from brokerdemo.broker.storage.log_validator import LogSettings
 from brokerdemo.broker.storage.partition_log import Appended, PartitionLog
+from brokerdemo.broker.storage.segment import DamagedLogError
 from brokerdemo.broker.timers import monotonic_ms, wall_ms
 from brokerdemo.broker.znodes import PartitionState, ReplicaAssignment
 from brokerdemo.common.event_types import LeaderStarted
@@ -95,6 +97,7 @@ class ReplicaManager:
         self.channel = channel
         self.isr_writer = IsrWriter(self)
         self.cleaner = LogCleaner(self.replicas, channel)
+        self.checker = LogChecker(self, self._damage_changed)
         self._flusher = LogFlusher(Path(data_dir), self._on_flushed)
         self._handovers = HandoverTimers(self._acknowledge_and_notify, self._fetch_again)
         self._checkpoint_is_due = trio.Event()
@@ -174,6 +177,7 @@ class ReplicaManager:
         # A follower may have fetched before this broker knew about the replica.
         self._mark(replica)
         self._handovers.note(replica)
+        self.checker.notice(replica)
         self._acknowledge_and_notify(replica)
 
     def topic_changed(self, topic: str) -> None:
@@ -207,7 +211,7 @@ class ReplicaManager:
                     raise
                 self.channel.log("info", "earlier_topic_discarded", topic=topic, partition=number)
                 earlier = LogDirectory(f"{self.data_dir}/{topic}-{number}", b"")
-                self.before_shortening(topic, number, read_topic_id(earlier.metadata_path) or b"")
+                self.before_shortening(topic, number, earlier.stored_topic_id() or b"")
                 earlier.discard()
                 log = PartitionLog.open(self.data_dir, topic, number, topic_id, settings)
         except (KafkaError, OSError) as error:
@@ -229,6 +233,7 @@ class ReplicaManager:
         if topic in self.metadata.topics:
             partition.topic_version = self.metadata.topics[topic].version
         replica = self.replicas[topic, number] = Replica(topic, topic_id, number, partition, log)
+        log.facts.notify = partial(self.checker.notice, replica)
         self._apply_flush_settings(replica)
         if settings.compact:
             self.cleaner.wake()
@@ -460,9 +465,19 @@ class ReplicaManager:
             fetcher.flushed(replica)
         self._acknowledge_and_notify(replica)
 
+    def _damage_changed(self, replica: Replica) -> None:
+        """Write the replica's report of damage, and resume whatever has waited for the check or the repair."""
+        if self.replicas.get(replica.where) is replica:
+            self._on_flushed(replica)
+            self.notify_followers(replica)
+            replica.answer_waiting_consumers()
+            self.metadata.notify()
+
     def isr_written(self, replica: Replica, change: IsrChange) -> None:
         """Record that an ISR change or a log end report was written."""
         replica.partition.isr_written(change)
+        if change.state.damaged:
+            self.metadata.notify()  # a repair waits for its report
         self._acknowledge_and_notify(replica)
 
     def check_followers(self) -> None:
@@ -470,7 +485,7 @@ class ReplicaManager:
         now_ms = monotonic_ms()
         for replica in list(self.replicas.values()):
             replica.partition.tick(now_ms)
-            if replica.partition.role is not Role.FOLLOWER:
+            if replica.partition.role is not Role.FOLLOWER or replica.log.facts.was_damaged:
                 self._acknowledge_and_notify(replica)
 
     def _acknowledge_and_notify(self, replica: Replica) -> None:
@@ -495,7 +510,7 @@ class ReplicaManager:
                 self.metadata.notify()  # the controlled shutdown or the held writes may go on
         else:
             change = partition.log_end_report(replica.log.leader_epochs)
-        if change is not None:
+        if (change := change or partition.damage_report()) is not None:
             self.isr_writer.write(replica, change)
 
     def _acknowledge_in_order(self, replica: Replica) -> None:
@@ -663,6 +678,8 @@ class ReplicaManager:
                     if replica.log.delete_old_segments(wall_ms(), replica.partition.high_watermark):
                         self._mark(replica)
                         self._flusher.schedule(replica)
+                except DamagedLogError:
+                    pass  # the log is repaired first
                 except KafkaError as error:
                     self.channel.log("error", "retention_failed", topic=replica.topic, reason=str(error))
 

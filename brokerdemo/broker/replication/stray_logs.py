@@ -17,7 +17,7 @@ from brokerdemo.broker import znodes
 from brokerdemo.broker.membership.registration import OUTCOME_UNKNOWN
 from brokerdemo.broker.metadata.metadata_cache import MetadataCache, PartitionMetadata
 from brokerdemo.broker.replication.replica_manager import ReplicaManager
-from brokerdemo.broker.storage.log_directory import LogDirectory, holds_only_log_files, read_topic_id
+from brokerdemo.broker.storage.log_directory import LogDirectory, holds_only_log_files
 from brokerdemo.broker.storage.power_cuts import log_directories
 from brokerdemo.kafka.errors import KafkaError
 
@@ -45,7 +45,7 @@ async def _delete_if_stray(zk: coordination.Client, replicas: ReplicaManager, pa
     is_deleted = topic not in metadata.topics and await _is_deleted(zk, topic)
     if where in replicas.replicas or not holds_only_log_files(path):
         return
-    topic_id = read_topic_id(LogDirectory(str(path), b"").metadata_path)
+    topic_id = LogDirectory(str(path), b"").stored_topic_id()
     if metadata.names.get(topic_id or b"", topic) != topic:
         return  # a user's copy of a log, or that of a topic whose name differs only in case
     if (cached := metadata.topics.get(topic)) is None:

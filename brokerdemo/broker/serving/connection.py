@@ -23,7 +23,7 @@ import trio
 from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.serving.client_notices import ClientNotices
 from brokerdemo.broker.serving.request_log import RequestLog
-from brokerdemo.broker.storage.segment import LogSlice
+from brokerdemo.broker.storage.log_file import LogSlice
 from brokerdemo.common.listeners import PLAINTEXT
 from brokerdemo.kafka.api import Api
 from brokerdemo.kafka.client_ids import is_internal_client

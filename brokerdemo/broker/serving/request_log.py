@@ -20,7 +20,7 @@ from typing import Any
 
 from brokerdemo.broker.metadata.metadata_cache import MetadataCache
 from brokerdemo.broker.settings.spelling import kafka_spelling
-from brokerdemo.broker.storage.segment import LogSlice
+from brokerdemo.broker.storage.log_file import LogSlice
 from brokerdemo.kafka import record_batch
 from brokerdemo.kafka.api.configs import AlterConfigsRequest, IncrementalAlterConfigsRequest
 from brokerdemo.kafka.api.fetch import FETCH, FetchRequest, FetchResponse

@@ -1,12 +1,14 @@
-"""The indexes of a segment: from offsets to file positions (.index), and from timestamps to offsets (.timeindex).
+"""The indexes of a segment: from offsets to file positions, from timestamps to offsets, and of its offset gaps.
 
-Both are sparse and can be rebuilt from the .log file. They are kept in memory and written out periodically, so that an
-append costs only one write. Entries lost in a crash are rebuilt from the .log file.
+They are kept in memory and written out periodically, so that an append costs only one write. An index is used only if
+it matches the checksum in the segment's summary (`checksums.py`). Otherwise it is rebuilt from the .log file.
 
     .index      int32 relative offset of a batch's last record | int32 position of the batch
     .timeindex  int64 highest timestamp so far, in ms | int32 relative offset of the batch's last record
+    .gapindex   uint32 relative offset at which a gap begins | uint32 relative offset at which it ends
 
-A relative offset is counted from the segment's base offset. Kafka counterpart: OffsetIndex, TimeIndex.
+A relative offset is counted from the segment's base offset. The first two are sparse. The third tells the gaps of
+compaction from lost batches, and Kafka does not have it. Kafka counterpart: OffsetIndex, TimeIndex.
 """
 
 import os
@@ -15,17 +17,20 @@ from array import array
 from bisect import bisect_left, bisect_right
 from typing import ClassVar
 
+from crc32c import crc32c
+
+from brokerdemo.broker.storage.checksums import IndexChecksum, read_file
 from coordination.durable_file import write_at
 from coordination.faults import disk
 
-NO_LIMIT = 2**31
-
 
 class _Index:
-    """A file-backed list of (key, value) entries, increasing in both. Kafka counterpart: AbstractIndex."""
+    """A file-backed list of (key, value) entries, increasing in both. Kafka counterpart: AbstractIndex.
+
+    `checksum` is that of the entries that are in the file.
+    """
 
     _entry: ClassVar[struct.Struct]
-    _key_type: ClassVar[str]
 
     def __init__(self, path: str) -> None:
         self.path = path
@@ -33,25 +38,30 @@ class _Index:
 
     def clear(self) -> None:
         """Drop all entries from memory, without changing the file."""
-        self._keys, self._values = array(self._key_type), array("i")
-        self._written = 0
+        self._keys: array[int] = array(self._entry.format[1])
+        self._values: array[int] = array(self._entry.format[2])
+        self.checksum = IndexChecksum()
 
     @property
     def last(self) -> tuple[int, int]:
         """The last entry, or (-1, 0)."""
         return (self._keys[-1], self._values[-1]) if self._keys else (-1, 0)
 
-    def read(self, limit: int = NO_LIMIT) -> None:
-        """Load the file's entries whose values are below `limit`.
+    def stored(self, checksum: IndexChecksum) -> bytes | None:
+        """Return the part of the file that a checksum covers, or None if it does not match."""
+        data = read_file(self.path)[: checksum.size_bytes] if checksum.size_bytes else b""
+        return data if (len(data), crc32c(data)) == checksum else None
 
-        Trailing zeros, which a killed Apache Kafka broker leaves in its indexes, are dropped too.
-        """
-        entries = list(self._entry.iter_unpack(_read_whole(self.path, self._entry.size)))
-        while entries and not (entries[-1][0] > 0 and entries[-1][1] < limit):
-            entries.pop()
-        self._keys = array(self._key_type, [key for key, _ in entries])
-        self._values = array("i", [value for _, value in entries])
-        self._written = len(entries)
+    def read(self, checksum: IndexChecksum) -> bool:
+        """Load the entries that a checksum covers. Return False, with no entries, if the file does not match it."""
+        self.clear()
+        if (data := self.stored(checksum)) is None:
+            return False
+        entries = list(self._entry.iter_unpack(data))
+        self._keys.extend([key for key, _ in entries])
+        self._values.extend([value for _, value in entries])
+        self.checksum = checksum
+        return True
 
     def add(self, key: int, value: int) -> None:
         self._keys.append(key)
@@ -61,34 +71,40 @@ class _Index:
         """Remove the entries whose value is `value` or higher."""
         keep = bisect_left(self._values, value)
         del self._keys[keep:], self._values[keep:]
-        self._written = min(self._written, keep)
+        if keep * self._entry.size < self.checksum.size_bytes:
+            kept = self._encoded(0)
+            self.checksum = IndexChecksum(len(kept), crc32c(kept))
 
     def write(self) -> None:
         """Write the new entries to the file, and truncate it after the last one."""
-        new = zip(self._keys[self._written :], self._values[self._written :], strict=True)
-        _write_end(self.path, self._written * self._entry.size, b"".join(self._entry.pack(*entry) for entry in new))
-        self._written = len(self._keys)
+        position, crc = self.checksum
+        new = self._encoded(position // self._entry.size)
+        fd = os.open(self.path, os.O_WRONLY | os.O_CREAT, 0o644)
+        try:
+            disk.before_write()
+            write_at(fd, new, position)
+            os.ftruncate(fd, position + len(new))
+        finally:
+            os.close(fd)
+        self.checksum = IndexChecksum(position + len(new), crc32c(new, crc))
+
+    def _encoded(self, first: int) -> bytes:
+        return b"".join(map(self._entry.pack, self._keys[first:], self._values[first:], strict=True))
 
 
 class OffsetIndex(_Index):
     """A sparse index from relative offsets to file positions."""
 
-    _entry, _key_type = struct.Struct(">ii"), "i"
-
-    def read(self, limit: int = NO_LIMIT) -> None:
-        """Load the file's entries, or none if they do not increase. The segment then rebuilds the damaged index."""
-        super().read(limit)
-        if any(column.tolist() != sorted(column) for column in (self._keys, self._values)):
-            self.clear()
+    _entry = struct.Struct(">ii")
 
     def add(self, key: int, value: int) -> None:
         assert value > self.last[1], "positions increase"
         super().add(key, value)
 
-    def position_before(self, offset: int) -> int:
-        """Return the position from which to scan for `offset`: that of its batch or of an earlier one."""
-        place = bisect_right(self._keys, offset)
-        return self._values[place - 1] if place else 0
+    def entry_before(self, offset: int) -> tuple[int, int]:
+        """Return the last entry whose batch ends before the relative `offset`, or (-1, 0)."""
+        place = bisect_left(self._keys, offset)
+        return (self._keys[place - 1], self._values[place - 1]) if place else (-1, 0)
 
     def last_position(self, limit: int) -> int:
         """Return the last indexed position up to `limit`, or 0 if there is none."""
@@ -99,17 +115,7 @@ class OffsetIndex(_Index):
 class TimeIndex(_Index):
     """A sparse index from the highest timestamp so far to relative offsets."""
 
-    _entry, _key_type = struct.Struct(">qi"), "q"
-
-    def last_written_ms(self) -> int:
-        """Return the highest timestamp in the index file, or -1. Only the last entry is read."""
-        try:
-            with open(self.path, "rb") as file:
-                entries = file.seek(0, os.SEEK_END) // self._entry.size
-                file.seek(max(0, entries - 1) * self._entry.size)
-                return int(self._entry.unpack(file.read(self._entry.size))[0]) if entries else -1
-        except FileNotFoundError:
-            return -1
+    _entry = struct.Struct(">qi")
 
     def add(self, key: int, value: int) -> None:
         """Add an entry, unless its timestamp is not higher than the last one."""
@@ -127,29 +133,15 @@ class TimeIndex(_Index):
         return (self._keys[place - 1], self._values[place - 1]) if place else (-1, 0)
 
 
-def _read_whole(path: str, entry_bytes: int) -> bytes:
-    """Return the file's contents without any trailing partial entry, or b"" if it does not exist."""
-    try:
-        fd = os.open(path, os.O_RDONLY)
-    except FileNotFoundError:
-        return b""
-    try:
-        data = os.read(fd, os.fstat(fd).st_size)
-    finally:
-        os.close(fd)
-    return data[: len(data) - len(data) % entry_bytes]
+class GapIndex(_Index):
+    """The ranges of relative offsets that no batch covers. Only a segment with gaps has the file."""
 
+    _entry = struct.Struct(">II")
 
-def _write_end(path: str, position: int, data: bytes) -> None:
-    """Write `data` at `position` and truncate the file after it."""
-    fd = os.open(path, os.O_WRONLY | os.O_CREAT, 0o644)
-    try:
-        disk.before_write()
-        try:
-            write_at(fd, data, position)
-        except OSError:
-            os.ftruncate(fd, position)  # retention would take the last timestamp that fitted for the highest
-            raise
-        os.ftruncate(fd, position + len(data))
-    finally:
-        os.close(fd)
+    def write(self) -> None:
+        if self._keys:
+            super().write()
+
+    def absolute(self, base_offset: int) -> dict[int, int]:
+        """Return the end of each gap by its beginning, as offsets of the log."""
+        return {base_offset + begin: base_offset + end for begin, end in zip(self._keys, self._values, strict=True)}

@@ -2,16 +2,18 @@
 
     <topic>-<n>/partition.metadata            version and topic id
     <topic>-<n>/leader-epoch-checkpoint       "0", the number of lines, then "<epoch> <start offset>" each
-    <topic>-<n>/log-start-offset-checkpoint   "0", "1", the offset
-    <topic>-<n>/cleaner-offset-checkpoint     "0", "1", the offset
-    <topic>-<n>/recovery-point-offset-checkpoint   "0", "1", the offset
+    <topic>-<n>/log-start-offset-checkpoint   "0", "1", the offset, a checksum
+    <topic>-<n>/cleaner-offset-checkpoint     "0", "1", the offset, a checksum
+    <topic>-<n>/recovery-point-offset-checkpoint   "0", "1", the offset, a checksum
     replication-offset-checkpoint             "0", the number of lines, then one for each partition:
-                                              "<topic> <partition> <high watermark> <topic id>"
+                                              "<topic> <partition> <high watermark> <topic id>"; a checksum
+
+The first two are in Kafka's format, and the log's summary vouches for them (`checksums.py`). A file that fails its
+check counts as missing. A newer format is recognised by the version of the data directory (`migrations.py`).
 
 The directory is created with the log's first record. Files are changed atomically, so a crash leaves either the old or
 the new version. A topic may be deleted and recreated while a broker is down, so all data about a log is either in its
-directory or tagged with the topic id. A file with a newer format version raises `NewerFormatError`, and disk errors
-become `KafkaError`s with KAFKA_STORAGE_ERROR.
+directory or tagged with the topic id. Disk errors become `KafkaError`s with KAFKA_STORAGE_ERROR.
 
 A user may keep other files in a data directory, or in a log's directory. Only files with the names that a broker gives
 them are changed or deleted.
@@ -23,27 +25,30 @@ import base64
 import os
 import re
 import uuid
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from functools import lru_cache
 from pathlib import Path
 
+from crc32c import crc32c
+
 from brokerdemo.broker.core.replication.leader_epochs import EpochStart
+from brokerdemo.broker.storage.checksums import LogSummary, overwrite, read_file, read_start, verified, with_checksum
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
-from coordination.durable_file import replace_file, sync_directory, write_at
+from coordination.durable_file import replace_file, sync_directory
 from coordination.faults import disk
-from coordination.storage.errors import check_version
 
 HIGH_WATERMARKS = "replication-offset-checkpoint"
 
 _VERSION = 0
+OFFSET_FILE = b"0\n1\n%020d\n"
 _SUFFIX = "-delete"
 # Leaves room for the id and the suffix within the 255 bytes of a file name.
 _NAME_KEPT = 200
 _DISCARDED = re.compile(rf".+\.[0-9a-f]{{32}}{_SUFFIX}")
-_SEGMENT_FILE = r"\d{20}\.(log|index|timeindex|txnindex|snapshot)(\.cleaned|(\.\d+)?\.swap)?"
+_SEGMENT_FILE = r"\d{20}\.(log|summary|(|time|gap|txn)index|snapshot)(\.cleaned|\.repaired|(\.\d+)?\.swap)?"
 _CHECKPOINT_FILE = r"(leader-epoch|(log-start|cleaner|recovery-point)-offset)-checkpoint"
-_LOG_FILE = re.compile(rf"\.?({_SEGMENT_FILE}|{_CHECKPOINT_FILE}|partition\.metadata)(\.tmp)?")
+_LOG_FILE = re.compile(rf"\.?({_SEGMENT_FILE}|{_CHECKPOINT_FILE}|partition\.metadata|log-summary)(\.tmp)?")
 
 
 class LogDirectory:
@@ -60,8 +65,11 @@ class LogDirectory:
         self.clean_path = f"{self.path}/cleaner-offset-checkpoint"
         self.recovery_point_path = f"{self.path}/recovery-point-offset-checkpoint"
         self.metadata_path = f"{self.path}/partition.metadata"
+        self.summary_path = f"{self.path}/log-summary"
         self.topic_id = topic_id
-        self.written_epochs: list[tuple[int, int]] = []
+        self.written_epochs: list[EpochStart] = []
+        self.epochs_checksum = 0
+        """The CRC-32C of the leader epoch checkpoint."""
         self.rejection = ""
         self.disk_failed: Callable[[str], None] = lambda reason: None
 
@@ -75,13 +83,30 @@ class LogDirectory:
             return
         if not os.path.exists(self.metadata_path):
             self.make()
-        write_epochs(self.epochs_path, entries)
-        self.written_epochs = list(entries)
+        self.replace_epochs(entries)
+
+    def replace_epochs(self, entries: list[EpochStart]) -> None:
+        content = _encode_lines([f"{epoch} {start_offset}" for epoch, start_offset in entries])
+        replace_file(self.epochs_path, content, sync=False)
+        self.written_epochs, self.epochs_checksum = list(entries), crc32c(content)
+
+    def read_epochs(self, checksum: int) -> list[EpochStart] | None:
+        """Read the leader epoch checkpoint. Return None unless it has this checksum."""
+        content = read_file(self.epochs_path)
+        if crc32c(content) != checksum:
+            return None
+        self.epochs_checksum = checksum
+        return [EpochStart(int(epoch), int(start_offset)) for epoch, start_offset in _decode_lines(content)]
+
+    def stored_topic_id(self) -> bytes | None:
+        """Return the id of the topic that the files belong to, or None if none of them has it."""
+        summary = LogSummary.read(self.summary_path)
+        return read_topic_id(self.metadata_path) if summary is None else summary.topic_id
 
     def delete_orphaned_files(self) -> None:
         """Delete the offsets, indexes and snapshots of a log whose segments are gone. They would apply to new ones."""
-        names = log_files(self.path)
-        if orphans := [name for name in names if name.endswith(("-offset-checkpoint", "index", ".snapshot"))]:
+        endings = ("-offset-checkpoint", "index", ".snapshot", "summary")
+        if orphans := [name for name in log_files(self.path) if name.endswith(endings)]:
             for name in orphans:
                 os.unlink(f"{self.path}/{name}")
             sync_directory(Path(self.path))
@@ -182,75 +207,49 @@ def _remove_log_directory(path: str) -> None:
 # --- the text files
 
 
-def _write_lines(path: str, lines: Iterable[str]) -> None:
-    lines = list(lines)
-    replace_file(path, "\n".join([str(_VERSION), str(len(lines)), *lines, ""]), sync=False)
+def _encode_lines(lines: list[str]) -> bytes:
+    return "\n".join([str(_VERSION), str(len(lines)), *lines, ""]).encode()
 
 
-def _read_lines(path: str, *columns: int) -> list[list[str]]:
-    """Read a checkpoint file and return the fields of each line. `columns` lists the allowed field counts.
-
-    Raise `ValueError` if the file is malformed.
-    """
-    with open(path, encoding="utf-8") as file:
-        version, count, *lines = file.read().split("\n")[:-1] or ["", ""]
-    rows = [line.split(" ") for line in lines]
-    if version.isdecimal():
-        check_version(path, int(version), _VERSION)
-    if version != str(_VERSION) or count != str(len(rows)) or any(len(row) not in columns for row in rows):
-        raise ValueError(f"{path} is not a complete checkpoint file of version {_VERSION}")
-    return rows
+def _decode_lines(content: bytes) -> list[list[str]]:
+    """Return the fields of each entry in a verified checkpoint file."""
+    return [line.split(" ") for line in content.decode().splitlines()[2:]]
 
 
 def write_offsets(path: str, offsets: Mapping[tuple[str, int, bytes], int]) -> None:
     """Write a checkpoint file with one offset for each (topic, partition, topic id)."""
-    lines = (f"{topic} {partition} {offset} {topic_id_text(of)}" for (topic, partition, of), offset in offsets.items())
-    _write_lines(path, lines)
+    lines = [f"{topic} {partition} {offset} {topic_id_text(of)}" for (topic, partition, of), offset in offsets.items()]
+    replace_file(path, with_checksum(_encode_lines(lines)), sync=False)
 
 
 def read_offsets(path: str) -> dict[tuple[str, int, bytes], int]:
     """Read a checkpoint file of offsets by (topic, partition, topic id). Return {} if it does not exist.
 
-    The topic id is b"" in files from earlier releases. Raise `ValueError` if the file is malformed.
+    The topic id is b"" in files from earlier releases. Raise `ValueError` if the file is damaged.
     """
-    try:
-        rows = _read_lines(path, 3, 4)
-    except FileNotFoundError:
+    if not os.path.exists(path):
         return {}
+    if (content := verified(read_file(path))) is None:
+        raise ValueError(f"{path} does not match its checksum")
+    rows = _decode_lines(content)
     return {(topic, int(partition), _topic_id("".join(of))): int(offset) for topic, partition, offset, *of in rows}
 
 
-def write_epochs(path: str, entries: Iterable[tuple[int, int]]) -> None:
-    """Write a leader epoch checkpoint file from (epoch, start offset) pairs."""
-    _write_lines(path, (f"{epoch} {start_offset}" for epoch, start_offset in entries))
-
-
-def read_epochs(path: str) -> list[tuple[int, int]]:
-    """Read a leader epoch checkpoint file. Raise `FileNotFoundError`, or `ValueError` if it is malformed."""
-    return [(int(epoch), int(start_offset)) for epoch, start_offset in _read_lines(path, 2)]
-
-
 def write_offset(path: str, offset: int) -> None:
-    """Write a checkpoint file that holds a single offset, without syncing it.
-
-    The file has a fixed length and is overwritten in place. That is fast enough to follow every sync, and a power cut
-    leaves the old offset or the new one. Replacing the file could leave it empty.
-    """
+    """Overwrite a checkpoint file that holds a single offset, without syncing it."""
     disk.before_write()
-    fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o644)
-    try:
-        write_at(fd, b"%d\n1\n%020d\n" % (_VERSION, offset), 0)
-    finally:
-        os.close(fd)
+    overwrite(path, OFFSET_FILE % offset)
+
+
+def stored_offset(path: str) -> int | None:
+    """Read a single-offset checkpoint file. Return None if it is missing or damaged."""
+    content = read_start(path, len(OFFSET_FILE % 0))
+    return None if content is None else int(content.split()[-1])
 
 
 def read_offset(path: str) -> int:
-    """Read a single-offset checkpoint file. Return 0 if it is missing or malformed."""
-    try:
-        ((offset,),) = _read_lines(path, 1)
-        return int(offset)
-    except FileNotFoundError, ValueError:
-        return 0
+    """Read a single-offset checkpoint file. Return 0 if it is missing or damaged."""
+    return stored_offset(path) or 0
 
 
 def write_topic_id(path: str, topic_id: bytes) -> None:
@@ -260,13 +259,8 @@ def write_topic_id(path: str, topic_id: bytes) -> None:
 
 def read_topic_id(path: str) -> bytes | None:
     """Return the topic id in a partition.metadata file, or None if the file is missing or has none."""
-    try:
-        with open(path, encoding="utf-8") as file:
-            fields = dict(line.split(": ", 1) for line in file.read().splitlines() if ": " in line)
-        check_version(path, int(fields["version"]), _VERSION)
-        return _topic_id(fields["topic_id"])
-    except FileNotFoundError, KeyError, ValueError:
-        return None
+    found = re.fullmatch(rb"version: 0\ntopic_id: ([\w-]{22})\n?", read_file(path))
+    return None if found is None else _topic_id(found[1].decode())
 
 
 def _topic_id(text: str) -> bytes:

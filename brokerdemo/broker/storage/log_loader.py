@@ -1,96 +1,139 @@
 """Loads a log from disk, and recovers it if the previous process was killed.
 
-Every complete batch is kept. Indexes and snapshots are used as far as they are consistent with the .log files, and the
-rest is rebuilt from the batches. Kafka counterpart: LogLoader.
+The log's summary tells which offsets it must have (`checksums.py`). What the segments lack of them becomes a hole, so a
+damaged log keeps its start and its end. Only what follows the known end can be a torn write, and is removed. Apart from
+the batches after the last producer snapshot, a log is read only if its summary cannot vouch for its other files.
+
+Kafka counterpart: LogLoader.
 """
 
 import os
-from contextlib import suppress
 from typing import NamedTuple
 
 from brokerdemo.broker.core.replication.leader_epochs import LeaderEpochs
-from brokerdemo.broker.storage.log_directory import (
-    LogDirectory,
-    is_log_file,
-    read_epochs,
-    read_offset,
-    read_topic_id,
-    topic_id_text,
-    write_offset,
-    write_topic_id,
-)
-from brokerdemo.broker.storage.power_cuts import sync_files
-from brokerdemo.broker.storage.producer_snapshots import StoredProducers
-from brokerdemo.broker.storage.segment import CLEANED, SWAP, Segment
+from brokerdemo.broker.storage.checksums import LogSummary
+from brokerdemo.broker.storage.log_directory import LogDirectory, is_log_file, stored_offset, topic_id_text
+from brokerdemo.broker.storage.producer_snapshots import StoredProducers, checksum_of
+from brokerdemo.broker.storage.segment import CLEANED, REPAIRED, SWAP, LogFacts, Segment
 from brokerdemo.broker.storage.segments import Segments, finish_replacement
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
-from brokerdemo.kafka.record_batch import CorruptBatchError
 
 
 class LoadedLog(NamedTuple):
     """The result of loading a log.
 
-    `start_offset` is the stored log start offset, and `deleted` has the segments before it whose files still exist.
-    `cut_bytes` is the size of the torn tail that was removed. `unsaved_batches` counts the batches after the last
-    producer snapshot.
+    Attributes:
+        start_offset: The stored log start offset.
+        deleted: The segments before that offset whose files still exist.
+        was_compacted: Whether compaction may have removed records.
+        cut_bytes: The size of the torn tail that was removed.
+        unsaved_batches: The number of batches after the last producer snapshot.
+        is_verified: False if the epochs or the aborted transactions had to be rebuilt from a log with holes.
     """
 
     segments: Segments
     producers: StoredProducers
     start_offset: int
     deleted: list[Segment]
+    was_compacted: bool
     cut_bytes: int
     unsaved_batches: int
+    is_verified: bool
 
 
-def load(files: LogDirectory) -> LoadedLog | None:
-    """Load the log in a directory. Return None if it has no segments.
+def load(files: LogDirectory, facts: LogFacts) -> LoadedLog | None:
+    """Load the log in a directory, and its leader epochs into `facts`. Return None if it has no segments.
 
     Raise `KafkaError` with INCONSISTENT_TOPIC_ID if it belongs to a different topic id, and `OSError` on disk errors.
     """
-    directory = files.path
     try:
-        sizes, snapshots = _finished_files(directory)
+        sizes, snapshots = _finished_files(files.path)
     except FileNotFoundError:
         return None
-    _check_topic_id(directory, files.topic_id)
-    if not sizes:
+    _check_topic_id(files)
+    summary = LogSummary.read(files.summary_path)
+    if not sizes and not (summary and summary.end_offset):
         files.delete_orphaned_files()
         return None
-    segments = Segments([Segment(directory, offset, size_bytes) for offset, size_bytes in sorted(sizes.items())])
-    start_offset = _read_start_offset(files, segments)
+    start_offset = _add_missing_start(files, summary, sizes)
+    was_compacted = os.path.exists(files.clean_path) or (summary is not None and summary.was_compacted)
+    facts.may_have_gaps |= was_compacted
+    if epochs := summary and files.read_epochs(summary.epochs_checksum):
+        facts.leader_epochs, files.written_epochs = LeaderEpochs(epochs), epochs
+    segments = Segments([Segment(files.path, offset, size, facts) for offset, size in sorted(sizes.items())])
     deleted = segments.remove_before(start_offset)
-    _restore_transaction_indexes(directory, segments, max(snapshots, default=0))
-    producers = StoredProducers(directory, snapshots)
+    cut_bytes = _recover_end(segments, summary.end_offset if summary else 0)
+
+    producers = StoredProducers(files.path, snapshots)
     producers.aborted.read([segment.base_offset for segment, _ in segments])
+    producers.drop_behind(segments.end_offset)
+    unsaved_batches = producers.replay(segments)
+    is_verified = True
+    if summary is None or not (_has_epochs(facts, segments) and _has_aborted(producers, summary)):
+        is_verified = rebuild_from_batches(segments, producers, facts)
+    if summary is None:
+        facts.rebuilt.clear()  # after a power cut or an upgrade, they were not damaged
+    facts.leader_epochs.truncate_to(segments.end_offset)
+    facts.leader_epochs.advance_start_to(segments.start_offset)
+    return LoadedLog(segments, producers, start_offset, deleted, was_compacted, cut_bytes, unsaved_batches, is_verified)
+
+
+def _has_epochs(facts: LogFacts, segments: Segments) -> bool:
+    return bool(facts.leader_epochs.entries) or segments.start_offset == segments.end_offset
+
+
+def _has_aborted(producers: StoredProducers, summary: LogSummary) -> bool:
+    known = (entry for entry in producers.aborted.entries if entry.last_offset < summary.end_offset)
+    return checksum_of(known) == summary.aborted_checksum
+
+
+def _add_missing_start(files: LogDirectory, summary: LogSummary | None, sizes: dict[int, int]) -> int:
+    """Return the log start offset. If no segment reaches back to it, add an empty one to `sizes`, which is a hole."""
+    start_offset = stored_offset(files.start_path)
+    if start_offset is None:
+        start_offset = min(sizes) if summary is None else summary.start_offset
+    if not sizes or min(sizes) > start_offset:
+        sizes[start_offset if summary is None else min(summary.first_offset, start_offset)] = 0
+    return start_offset
+
+
+def _recover_end(segments: Segments, known_end_offset: int) -> int:
+    """Find the end of the log, and return the size of the torn tail that was removed."""
     last = segments.last
-    _resume(segments, producers)
-    unsaved_batches = 0
-    for header, marker in last.recover():
-        producers.note(header, marker)
-        unsaved_batches += 1
-    cut_bytes = last.cut_behind_end()
+    last.recover(known_end_offset)
     segments.end_offset = last.end_offset
-    producers.drop_behind(last.end_offset)
-    return LoadedLog(segments, producers, start_offset, deleted, cut_bytes, unsaved_batches)
+    if not last.holes:
+        return last.cut_behind_end()
+    segments.append(Segment(os.path.dirname(last.path), last.end_offset, facts=last.facts))
+    segments.last.create()
+    return 0
 
 
-def _read_start_offset(files: LogDirectory, segments: Segments) -> int:
-    """Return the stored log start offset, or reset it if the log ends before it.
+def rebuild_from_batches(segments: Segments, producers: StoredProducers, facts: LogFacts) -> bool:
+    """Read the whole log to find its aborted transactions, and its leader epochs unless `facts` has them.
 
-    Series 0.2 kept that offset when a log lost its end, and so hid the records that were appended afterwards. Nothing
-    tells them from the deleted ones, so all become readable.
+    Return False if the log has holes, so that either may be incomplete.
     """
-    offset = read_offset(files.start_path)
-    if offset > segments.last.base_offset and offset > segments.last.stored_end_offset():
-        write_offset(files.start_path, 0)
-        sync_files([files.start_path])
-        return 0
-    return offset
+    epochs, replayed, offset, is_whole = LeaderEpochs(), StoredProducers(""), segments.start_offset, True
+    for part in segments.replayed(offset):
+        if isinstance(part, range):
+            is_whole = False
+            continue
+        header, marker = part
+        epochs.assign(max(header.partition_leader_epoch, epochs.latest), offset)
+        replayed.note(header, marker)
+        offset = header.last_offset + 1
+    if not facts.leader_epochs.entries:
+        facts.leader_epochs = epochs
+    producers.aborted.replace(replayed.aborted.entries)
+    for segment, end_offset in segments:
+        if producers.aborted.restore_one(segment.base_offset, end_offset):
+            facts.note_rebuilt(segment.transaction_index_path)
+    return is_whole
 
 
 def _finished_files(directory: str) -> tuple[dict[int, int], list[int]]:
-    """Finish any interrupted compaction. Return the segment sizes by base offset, and the snapshot offsets."""
+    """Finish an interrupted compaction or repair. Return the segment sizes by base offset, and the snapshots."""
     sizes: dict[int, int] = {}
     snapshots: list[int] = []
     unfinished: list[str] = []
@@ -103,7 +146,7 @@ def _finished_files(directory: str) -> tuple[dict[int, int], list[int]]:
                 sizes[int(stem)] = entry.stat().st_size
             elif kind == "snapshot" and stem.isdigit():
                 snapshots.append(int(stem))
-            elif entry.name.endswith((CLEANED, SWAP)):
+            elif entry.name.endswith((CLEANED, REPAIRED, SWAP)):
                 unfinished.append(entry.name)
     if not unfinished:
         return sizes, snapshots
@@ -112,65 +155,10 @@ def _finished_files(directory: str) -> tuple[dict[int, int], list[int]]:
     return _finished_files(directory)
 
 
-def _check_topic_id(directory: str, topic_id: bytes) -> None:
-    metadata = f"{directory}/partition.metadata"
-    found = read_topic_id(metadata)
-    if found is None:
-        write_topic_id(metadata, topic_id)  # the process died just after creating the directory
-    elif found != topic_id:
+def _check_topic_id(files: LogDirectory) -> None:
+    """Raise unless the files are this topic's. They have no id if the process died after creating the directory."""
+    if (found := files.stored_topic_id()) not in (None, files.topic_id):
         raise KafkaError(
             ErrorCode.INCONSISTENT_TOPIC_ID,
-            f"{directory} holds the records of an earlier topic of this name, with the id {topic_id_text(found)}",
+            f"{files.path} holds the records of an earlier topic of this name, with the id {topic_id_text(found)}",
         )
-
-
-def _restore_transaction_indexes(directory: str, segments: Segments, snapshot_offset: int) -> None:
-    """Rebuild the transaction indexes before `snapshot_offset` if the index files were deleted, as by `rm *index`.
-
-    A segment without aborted transactions has no transaction index, so only its missing offset index reveals that.
-    """
-    covered = [segment for segment, _ in segments if segment.size_bytes and segment.base_offset < snapshot_offset]
-    if all(os.path.exists(segment.index_paths[0]) for segment in covered):
-        return
-    replayed = StoredProducers(directory)
-    for segment in covered:
-        known = len(replayed.aborted.entries)
-        with suppress(CorruptBatchError):  # the caller removes a torn tail
-            for position, header in segment.headers(0, segment.size_bytes):
-                if header.base_offset < snapshot_offset and position + header.size_bytes <= segment.size_bytes:
-                    replayed.note(header, segment.marker_at(position, header))
-        if len(replayed.aborted.entries) > known and not os.path.exists(segment.index_paths[2]):
-            replayed.aborted.write_one(segment.base_offset, snapshot_offset)
-
-
-def _resume(segments: Segments, producers: StoredProducers) -> None:
-    """Resume from the newest snapshot that is consistent with the last segment. The caller replays the rest."""
-    last = segments.last
-    file_bytes = last.size_bytes
-    for offset in reversed(producers.offsets):
-        if offset >= last.base_offset and last.resume_at(offset):
-            if producers.resume_at(offset):
-                return
-            last.size_bytes = file_bytes
-    last.resume_at(last.base_offset)
-    segments.end_offset = last.base_offset
-    producers.replay(segments)
-
-
-def load_epochs(path: str, segments: Segments) -> tuple[list[tuple[int, int]], LeaderEpochs]:
-    """Return the entries of the checkpoint at `path`, and the log's epochs: from that file, or else from the
-    batches.
-    """
-    written: list[tuple[int, int]] = []
-    try:
-        written = read_epochs(path)
-        epochs = LeaderEpochs(written)
-    except FileNotFoundError, ValueError:
-        epochs = LeaderEpochs()
-        offset = segments.start_offset
-        for header, _ in segments.headers(offset, segments.end_offset):
-            epochs.assign(header.partition_leader_epoch, offset)
-            offset = header.last_offset + 1
-    epochs.truncate_to(segments.end_offset)
-    epochs.advance_start_to(segments.start_offset)
-    return written, epochs

@@ -4,6 +4,8 @@
         00000000000000000000.log          record batches
         00000000000000000000.index        offset -> position
         00000000000000000000.timeindex    timestamp -> offset
+        00000000000000000000.gapindex     the offsets that compaction has left without a batch
+        00000000000000000000.summary      the segment's size and end offset, and the checksums of its indexes
         00000000000000000000.snapshot     the producer state at an offset
         00000000000000000000.txnindex     aborted transactions
         leader-epoch-checkpoint           written before the first record of an epoch
@@ -11,8 +13,10 @@
         cleaner-offset-checkpoint         how far the log is compacted; 0 in a fresh copy of a compacted log
         recovery-point-offset-checkpoint  how far the log is synced to disk
         partition.metadata                the topic id
+        log-summary                       the log's offsets, and the checksums of its epochs and aborted transactions
 
-The indexes and snapshots are caches: whatever they lack is rebuilt from the .log files.
+The batches are the truth. Any other file is verified before it is used, and is rebuilt if it is damaged. Damaged
+batches make a read raise `DamagedLogError`, and the log keeps its offsets around them (`segment.py`).
 
 The directory is created with the first record. Appended records survive `kill -9`, because they are in the kernel's
 page cache. A power cut may lose the records from `flushed_offset` on (`power_cuts.py`). All calls block, normally only
@@ -25,19 +29,34 @@ Kafka counterpart: UnifiedLog, LocalLog.
 """
 
 import os
+from collections.abc import Iterator
 from contextlib import suppress
 from itertools import islice
 from typing import NamedTuple
 
 from brokerdemo.broker.core.replication.leader_epochs import NO_OFFSET, LeaderEpochs
 from brokerdemo.broker.core.replication.producer_state_manager import AbortedTransaction, ProducerStateManager
-from brokerdemo.broker.storage.log_directory import LogDirectory, read_offset, write_offset
-from brokerdemo.broker.storage.log_loader import load, load_epochs
+from brokerdemo.broker.storage.checksums import UNKNOWN_CHECKSUM, LogSummary
+from brokerdemo.broker.storage.log_directory import (
+    LogDirectory,
+    read_offset,
+    read_topic_id,
+    stored_offset,
+    write_offset,
+)
+from brokerdemo.broker.storage.log_loader import load, rebuild_from_batches
 from brokerdemo.broker.storage.log_start import LogStart, PendingDeletion
 from brokerdemo.broker.storage.log_validator import LogSettings, as_configured, check_produced
 from brokerdemo.broker.storage.power_cuts import sync_files
 from brokerdemo.broker.storage.producer_snapshots import StoredProducers
-from brokerdemo.broker.storage.segment import RELATIVE_OFFSET_MAX, LogSlice, Segment, UnfinishedWriteError
+from brokerdemo.broker.storage.segment import (
+    RELATIVE_OFFSET_MAX,
+    DamagedLogError,
+    LogFacts,
+    Segment,
+    SegmentSlice,
+    UnfinishedWriteError,
+)
 from brokerdemo.broker.storage.segments import Segments, TimestampOffset
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.record_batch import (
@@ -102,12 +121,15 @@ class PartitionLog:
         self.settings = settings
         self.cut_bytes = 0
         self.truncations = 0
-        """How often the log has been truncated or restarted. Work that began before is then obsolete."""
+        """How often the log has been truncated, restarted or repaired. Work that began before is then obsolete."""
+        self.facts = LogFacts(may_have_gaps=settings.compact)
         self._begin_at(0)
 
     def _begin_at(self, offset: int) -> None:
-        self.leader_epochs = LeaderEpochs()
-        self._segments = Segments([Segment(self.directory, offset)])
+        self.facts.leader_epochs = LeaderEpochs()
+        self._segments = Segments([Segment(self.directory, offset, facts=self.facts)])
+        self.is_verified = True
+        """False if the leader epochs or the aborted transactions had to be rebuilt from a log with holes."""
         self._producers = StoredProducers(self.directory)
         self._start = LogStart(self.files.start_path, self._segments)
         self.clean_offset = 0
@@ -117,9 +139,13 @@ class PartitionLog:
         self.flushed_offset = 0
         """The recovery point: the records before this offset are synced to disk."""
         self._named_segment: Segment | None = None  # the last segment whose directory entry has been synced
-        self.files.written_epochs = []
+        self.files.written_epochs, self.files.epochs_checksum = [], 0
         self._unsaved_batches = 0
         self._unsaved_from = 0  # position in the last segment
+
+    @property
+    def leader_epochs(self) -> LeaderEpochs:
+        return self.facts.leader_epochs
 
     @property
     def producers(self) -> ProducerStateManager:
@@ -174,16 +200,16 @@ class PartitionLog:
         """
         log = cls(os.fspath(directory), topic, partition, topic_id, settings)
         with log.files.storage_errors():
-            if (loaded := load(log.files)) is not None:
+            if (loaded := load(log.files, log.facts)) is not None:
                 log._segments, log._producers = loaded.segments, loaded.producers
                 log._start = LogStart(log.files.start_path, loaded.segments, loaded.start_offset, loaded.deleted)
                 log.cut_bytes, log._unsaved_batches = loaded.cut_bytes, loaded.unsaved_batches
                 log.clean_offset = read_offset(log.files.clean_path)
-                log.was_compacted = os.path.exists(log.files.clean_path)
+                log.was_compacted, log.is_verified = loaded.was_compacted, loaded.is_verified
                 log.flushed_offset = read_offset(log.files.recovery_point_path)
                 log._lower_checkpoints(log.log_end_offset)
-                log.files.written_epochs, log.leader_epochs = load_epochs(log.files.epochs_path, log._segments)
                 log.producers.forget_transactions_before(log.log_start_offset)
+                log.restore_small_files(is_expected=os.path.exists(log.files.summary_path))
         log._assert_invariants()
         return log
 
@@ -274,7 +300,7 @@ class PartitionLog:
             if not os.path.exists(self.files.metadata_path):
                 self.files.make()
             write_offset(self.files.clean_path, self.clean_offset)
-            self.was_compacted = True
+            self.was_compacted = self.facts.may_have_gaps = True
             self._named_segment = None  # the next sync includes the directory, and so the file's name
 
     def _write(
@@ -291,6 +317,8 @@ class PartitionLog:
         segment = self._segments.last
         assert headers[0][0].base_offset >= segment.end_offset, "an append never reuses an offset"
         try:
+            if segment.is_open and not segment.accepts_appends():
+                segment = self._roll_damaged()
             self.files.write_epochs(self.leader_epochs.entries)
             if segment.size_bytes and self._must_roll(segment, size, headers[-1][0]):
                 self._sync_first_name()
@@ -301,7 +329,7 @@ class PartitionLog:
             if isinstance(error, UnfinishedWriteError):
                 self.files.rejection = str(failure)
             raise failure from error
-        file_bytes = segment.size_bytes + size
+        file_bytes, gaps = segment.size_bytes + size, segment.gap_count
         for header, marker in headers:
             segment.note(header)
             self._producers.note(header, marker)
@@ -310,8 +338,9 @@ class PartitionLog:
         self._unsaved_batches += len(headers)
         unsaved_bytes = segment.size_bytes - self._unsaved_from
         much = self._unsaved_batches >= _UNSAVED_BATCHES_MAX or unsaved_bytes >= _UNSAVED_BYTES_MAX
-        if much and self._unsaved_batches >= len(self.producers.producers):
+        if segment.gap_count > gaps or (much and self._unsaved_batches >= len(self.producers.producers)):
             self._save()
+        self._write_summary()
 
     def _must_roll(self, segment: Segment, added_bytes: int, last: BatchHeader) -> bool:
         """Return True if the batch needs a new segment.
@@ -335,11 +364,22 @@ class PartitionLog:
             raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, self.files.rejection)
         self._segments.last.write_indexes()
         self._producers.save(self._segments)
-        segment = Segment(self.directory, self.log_end_offset)
+        segment = Segment(self.directory, self.log_end_offset, facts=self.facts)
         self._segments.append(segment)
         self._unsaved_batches = self._unsaved_from = 0
         self._assert_invariants()
         return segment
+
+    def _summary(self) -> LogSummary:
+        checksums = self.files.epochs_checksum, self._producers.aborted.checksum
+        offsets = self._segments.start_offset, self._start.offset, self._segments.end_offset
+        epochs, aborted = checksums if self.is_verified else (UNKNOWN_CHECKSUM, UNKNOWN_CHECKSUM)
+        return LogSummary(self.files.topic_id, *offsets, self.was_compacted, epochs, aborted)
+
+    def _write_summary(self) -> None:
+        """Store the summary after a change. If that fails, the older one only makes the next start read more."""
+        with suppress(OSError):
+            self._summary().write(self.files.summary_path)
 
     def _save(self) -> None:
         """Write the active segment's indexes, the aborted transactions and a producer snapshot.
@@ -412,11 +452,22 @@ class PartitionLog:
 
     # --- reading
 
-    def read(self, offset: int, max_bytes: int, up_to_offset: int, at_least_one: bool = True) -> LogSlice | None:
-        """Return a slice of batches from one segment, starting with the batch that contains `offset`; or None.
+    def read(self, offset: int, max_bytes: int, up_to_offset: int, at_least_one: bool = True) -> SegmentSlice | None:
+        """Return the intact beginning of the result of `find`. Raise `DamagedLogError` if it has none."""
+        found = self.find(offset, max_bytes, up_to_offset, at_least_one)
+        if found is not None:
+            with self.files.storage_errors():
+                found.verify()
+            if not found.length:
+                raise DamagedLogError(found.segment.path, offset)
+        return found
+
+    def find(self, offset: int, max_bytes: int, up_to_offset: int, at_least_one: bool = True) -> SegmentSlice | None:
+        """Return an unverified slice of one segment, starting with the batch that contains `offset`; or None.
 
         The slice ends before `up_to_offset` and is at most `max_bytes` long, except that with `at_least_one` the first
-        batch may be larger. Raise `KafkaError` with OFFSET_OUT_OF_RANGE if `offset` is outside the log.
+        batch may be larger. Raise `KafkaError` with OFFSET_OUT_OF_RANGE if `offset` is outside the log, and
+        `DamagedLogError` if it is known or suspected to be in a hole.
         """
         log_end_offset = self._segments.end_offset
         if not self._segments.start_offset <= offset <= log_end_offset:
@@ -427,13 +478,15 @@ class PartitionLog:
         if offset >= up_to_offset or offset == log_end_offset:
             return None
         try:
-            return self._segments.read(offset, max_bytes, up_to_offset, at_least_one)
+            return self._segments.find(offset, max_bytes, up_to_offset, at_least_one)
         except OSError as error:
             raise self.files.failure(error) from error
 
     def last_stable_offset(self, high_watermark: int) -> int:
         """Return the offset before which all transactions have ended, capped at the high watermark."""
         first_unstable = self._producers.state.first_unstable_offset(high_watermark)
+        if (undecided := self._producers.undecided_offset) < high_watermark:
+            first_unstable = undecided if first_unstable is None else min(first_unstable, undecided)
         if first_unstable is None:
             return high_watermark
         return min(high_watermark, max(self.log_start_offset, first_unstable))
@@ -451,9 +504,10 @@ class PartitionLog:
         epoch, end_offset = self.leader_epochs.end_offset_for(leader_epoch, self.log_end_offset)
         if end_offset == NO_OFFSET:
             return epoch, end_offset
-        with self.files.storage_errors():
-            later = (header.base_offset for header, _ in self._segments.headers(end_offset, self.log_end_offset))
-            return epoch, max(end_offset, next(later, end_offset))
+        with self.files.storage_errors(), suppress(DamagedLogError):
+            later = (header.base_offset for header in self._segments.headers(end_offset, self.log_end_offset))
+            end_offset = max(end_offset, next(later, end_offset))
+        return epoch, end_offset
 
     def offset_for_timestamp(self, timestamp_ms: int, up_to_offset: int) -> TimestampOffset | None:
         """Return the first record before `up_to_offset` whose timestamp is `timestamp_ms` or later, or None."""
@@ -484,21 +538,23 @@ class PartitionLog:
         if offset < self.first_offset:
             self.restart_at(offset)
             return
+        segment, _ = self._segments.holding(offset)
+        with self.files.storage_errors():
+            place = segment.truncation_place(offset)
         self.truncations += 1
         self._start.cancel_deferred()
         with self.files.no_way_back():
             self._sync_first_name()
-            self._lower_checkpoints(offset)
-            self._producers.drop_behind(offset)
-            self._segments.truncate(offset)
-            # The log may now end before `offset`.
-            self._lower_checkpoints(self.log_end_offset)
-            self._producers.drop_behind(self.log_end_offset)
+            self._summary()._replace(end_offset=place.offset).write(self.files.summary_path)
+            self._lower_checkpoints(place.offset)
+            self._producers.drop_behind(place.offset)
+            self._segments.truncate(segment, place)
             sync_files([self.directory])
             self.leader_epochs.truncate_to(self.log_end_offset)
             self._producers.replay(self._segments)
         self.producers.forget_transactions_before(self.log_start_offset)
         self._save()
+        self._write_summary()
         self._assert_invariants()
 
     def restart_at(self, offset: int) -> None:
@@ -515,25 +571,28 @@ class PartitionLog:
             if offset > 0:
                 self.files.make()
                 self._segments.last.create()  # the file name preserves the offset
+                self._advance_start(offset)
 
     def _delete_all_in_place(self) -> None:
         """Delete all records and the producer state, such that no crash lowers the end offset of an in-sync replica."""
         self._producers.drop_behind(NO_OFFSET)
-        if self._segments.last.size_bytes:
-            self._segments.append(Segment(self.directory, self.log_end_offset))
+        if self._segments.last.base_offset < self.log_end_offset:
+            self._segments.append(Segment(self.directory, self.log_end_offset, facts=self.facts))
         self._advance_start(self.log_end_offset)
         sync_files([self.files.start_path, self.directory])  # the next records may not follow from the deleted ones
-        self.leader_epochs, self._producers = LeaderEpochs(), StoredProducers(self.directory)
+        self.facts.leader_epochs, self._producers = LeaderEpochs(), StoredProducers(self.directory)
         self._unsaved_batches = self._unsaved_from = 0
 
     def delete_old_segments(self, now_ms: int, high_watermark: int) -> int:
         """Apply `retention.ms` and `retention.bytes`, expire idle producers, and return the number of deleted segments.
 
-        Only whole segments of committed records are deleted.
+        Only whole segments of committed records are deleted, and none while the log is damaged.
         """
         settings = self.settings
         self.producers.expire(now_ms - PRODUCER_ID_EXPIRATION_MS, now_ms)
         self.producers.first_unstable_offset(high_watermark)  # forgets transactions that have ended
+        if self.damaged_segments:
+            return 0
         with self.files.storage_errors():
             expired = self._segments.expired(high_watermark, now_ms, settings.retention_ms, settings.retention_bytes)
             if expired:
@@ -570,6 +629,7 @@ class PartitionLog:
         self.leader_epochs.advance_start_to(self.first_offset)
         self._producers.aborted.advance_start_to(self.first_offset)
         self.producers.forget_transactions_before(self._start.checkpoint)
+        self._write_summary()
         self._assert_invariants()
 
     # --- compaction
@@ -580,6 +640,8 @@ class PartitionLog:
         They end at or before `up_to_offset` and are older than `min.compaction.lag.ms`. The last non-empty segment is
         never included, so the log always ends with the most recent record.
         """
+        if self.damaged_segments:
+            return []
         with self.files.storage_errors():
             return self._segments.cleanable(up_to_offset, now_ms, self.settings.min_compaction_lag_ms)
 
@@ -591,7 +653,7 @@ class PartitionLog:
         """
         with self.files.storage_errors():
             headers = islice(self._segments.headers(begin, end), _SCANNED_BATCHES_MAX)
-            return begin >= end or sum(header.record_count for header, _ in headers) >= end - begin
+            return begin >= end or sum(header.record_count for header in headers) >= end - begin
 
     def replace_segments(self, old: list[Segment], new: Segment) -> None:
         """Replace the segments `old` with their compacted version `new`. Existing slices stay readable."""
@@ -607,6 +669,125 @@ class PartitionLog:
             with self.files.storage_errors():
                 write_offset(self.files.clean_path, offset)
             self.clean_offset, self.was_compacted = offset, True
+
+    # --- damage
+
+    @property
+    def damaged_segments(self) -> list[Segment]:
+        """The segments that are suspect or have holes."""
+        return [segment for segment, _ in self._segments if segment.is_damaged] if self.facts.was_damaged else []
+
+    @property
+    def missing_offsets(self) -> list[range]:
+        """The offsets in the known holes, as far as consumers may read them."""
+        holes = (hole.offsets for segment in self.damaged_segments for hole in segment.holes)
+        readable = (range(max(offsets.start, self.log_start_offset), offsets.stop) for offsets in holes)
+        return list(filter(None, readable))
+
+    def hole_end(self, offset: int) -> int | None:
+        """Return the offset after the known hole that contains `offset`, or None if it is in none."""
+        holes = (segment.hole_at(offset) for segment in self.damaged_segments)
+        return next((hole.end.offset for hole in holes if hole is not None), None)
+
+    def verify(self) -> Iterator[None]:
+        """Read all files step by step: restore the small ones, and leave the damaged segments suspect.
+
+        The caller must stop after a truncation. May raise `OSError`.
+        """
+        if not self.log_end_offset:
+            return
+        self.restore_small_files()
+        offset = 0
+        while offset < self.log_end_offset:
+            segment, end_offset = self._segments.holding(max(offset, self.first_offset))
+            if self._producers.aborted.restore_one(segment.base_offset, end_offset):
+                self.facts.note_rebuilt(segment.transaction_index_path)
+            yield from segment.verify()
+            if segment is self._segments.last:
+                return
+            offset = end_offset
+
+    def restore_small_files(self, *, is_expected: bool = True) -> None:
+        """Write the checkpoints, the topic id and the summary again where they differ from what is in memory.
+
+        With `is_expected`, such a file counts as damaged. May raise `OSError`.
+        """
+        files, rebuilt = self.files, []
+        if read_topic_id(files.metadata_path) != files.topic_id:
+            files.make()
+            rebuilt.append(files.metadata_path)
+        is_written = files.written_epochs or not self.size_bytes
+        if not is_written or files.read_epochs(files.epochs_checksum) is None:
+            files.replace_epochs(files.written_epochs or self.leader_epochs.entries)
+            rebuilt.append(files.epochs_path)
+        for path, offset, must_exist in (
+            (files.start_path, self._start.offset, self._start.offset > 0),
+            (files.clean_path, self.clean_offset, self.was_compacted),
+            (files.recovery_point_path, self.flushed_offset, self.flushed_offset > 0),
+        ):
+            if stored_offset(path) is None and (must_exist or os.path.exists(path)):
+                write_offset(path, offset)
+                rebuilt.append(path)
+        if LogSummary.read(files.summary_path) is None:
+            rebuilt.append(files.summary_path)
+        self._write_summary()
+        for path in rebuilt if is_expected else ():
+            self.facts.note_rebuilt(path)
+
+    def inspect(self) -> Iterator[None]:
+        """Find the holes of the suspect segments, step by step. The caller must stop after a truncation."""
+        while suspects := [segment for segment in self.damaged_segments if segment.suspect_offsets]:
+            if suspects[0] is self._segments.last:
+                self._roll_damaged()
+                continue
+            for _ in suspects[0].inspect():
+                yield
+                if suspects[0].base_offset < self.first_offset:
+                    break  # it was deleted meanwhile
+
+    def _roll_damaged(self) -> Segment:
+        """Return an empty segment to append to, so that the damaged one no longer changes. May raise `OSError`."""
+        self.restore_small_files()
+        self._segments.last.restore_file()
+        return self.roll()
+
+    def roll(self) -> Segment:
+        """Make all records part of inactive segments, and return the empty active one. May raise `OSError`."""
+        if self._segments.last.base_offset < self.log_end_offset:
+            self._sync_first_name()
+            self._roll().create()
+        return self._segments.last
+
+    @property
+    def inactive_segments(self) -> list[Segment]:
+        return [segment for segment, _ in self._segments][:-1]
+
+    def replace_damaged(self, replacements: list[tuple[Segment, list[Segment]]]) -> None:
+        """Replace each of some segments with the synced segments that a repair has written."""
+        self.truncations += 1
+        with self.files.no_way_back():
+            for old, parts in replacements:
+                for part in reversed(parts[1:]):
+                    self._segments.split(old, part)
+                self._segments.replace([old], parts[0])
+                for part in parts if len(parts) > 1 else ():
+                    self._producers.aborted.write_one(part.base_offset, part.end_offset)
+            sync_files([self.directory])
+            if not self._producers.is_complete:
+                self._producers.replay(self._segments)
+                self.producers.forget_transactions_before(self.log_start_offset)
+            if not self.is_verified:
+                without_records = [entry for entry in self.leader_epochs.entries if entry[1] == self.log_end_offset]
+                self.facts.leader_epochs = LeaderEpochs()
+                self.is_verified = rebuild_from_batches(self._segments, self._producers, self.facts)
+                for entry in without_records:
+                    self.leader_epochs.assign(*entry)
+                self.files.replace_epochs(self.leader_epochs.entries)
+        self._save()
+        self._write_summary()
+        self._assert_invariants()
+
+    # --- the end of the log's life
 
     def delete(self) -> None:
         """Delete the log's directory. Existing slices stay readable."""

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
 
+from brokerdemo.broker.storage.batch_scan import Expected, Place, runs
 from brokerdemo.broker.storage.log_directory import (
     LogDirectory,
     holds_only_log_files,
@@ -19,16 +20,17 @@ from brokerdemo.broker.storage.log_directory import (
     is_log_file,
     log_files,
     read_offset,
-    read_topic_id,
     write_offset,
+    write_topic_id,
 )
-from brokerdemo.broker.storage.segment import CLEANED, SWAP, LogFile, Segment
+from brokerdemo.broker.storage.log_file import LogFile
+from brokerdemo.broker.storage.segment import CLEANED, RELATIVE_OFFSET_MAX, REPAIRED, SWAP, Segment
 from brokerdemo.broker.storage.segments import finish_replacement
 from brokerdemo.kafka.record_batch import CorruptBatchError
 from coordination import durable_file
 from coordination.faults import disk
 
-_REBUILT = (".index", ".timeindex", ".txnindex", ".snapshot")
+_REBUILT = ("index", "summary", ".snapshot")
 _REWRITE_BYTES = 1 << 20
 
 
@@ -62,10 +64,15 @@ def log_directories(data_dir: Path) -> list[Path]:
     return sorted(path for path in data_dir.glob("*-*") if is_log_directory(path))
 
 
-def stored_end_offset(directory: Path) -> int:
-    """Return the offset after a log's last complete batch, or 0 if there is no log. The files are not changed."""
+def stored_offsets(directory: Path) -> range:
+    """Return the offsets from a log's first segment to its last complete batch. The files are not changed."""
     segments = _segments(directory)
-    return segments[-1].stored_end_offset() if segments else 0
+    return range(segments[0].base_offset, segments[-1].stored_end_offset()) if segments else range(0)
+
+
+def stored_end_offset(directory: Path) -> int:
+    """Return the offset after a log's last complete batch, or 0 if there is no log."""
+    return stored_offsets(directory).stop
 
 
 def sync_logs(data_dir: Path) -> None:
@@ -91,7 +98,7 @@ def rewrite_unsynced(directory: Path) -> None:
             continue
         synced_bytes = 0
         with suppress(CorruptBatchError):
-            for position, header in segment.headers(0, segment.size_bytes):
+            for position, header in segment.open().headers(0, segment.size_bytes):
                 if not segment.base_offset <= header.last_offset < recovery_point:
                     break
                 synced_bytes = position + header.size_bytes
@@ -107,21 +114,25 @@ def _rewrite(path: str, position: int) -> None:
 
 
 def repair_log(directory: Path) -> None:
-    """Truncate a log at the first damage after its recovery point. Delete its indexes and snapshots for rebuilding.
+    """Truncate a log at the first damage after its recovery point. Delete the files that loading rebuilds.
+
+    Damage before the recovery point is not from the power cut, and stays for a repair from other replicas.
 
     A log that then ends before its log start offset continues at that offset, as in Kafka. Consumers have passed the
     offsets before it, and would miss new records there.
     """
     files = LogDirectory(str(directory), b"")
-    if read_topic_id(files.metadata_path) is None and not read_offset(files.recovery_point_path):
+    if (topic_id := files.stored_topic_id()) is not None:
+        write_topic_id(files.metadata_path, topic_id)
+    elif not read_offset(files.recovery_point_path):
         # Nothing of it was ever synced, and it may belong to an earlier topic of the same name.
         if holds_only_log_files(directory):
             files.discard()
         return
     for path in _files(directory):
-        if path.name.endswith((CLEANED, SWAP)):
+        if path.name.endswith((CLEANED, REPAIRED, SWAP)):
             finish_replacement(str(directory), path.name)
-    for path in (Path(files.epochs_path), *(path for path in _files(directory) if path.suffix in _REBUILT)):
+    for path in (Path(files.epochs_path), *(path for path in _files(directory) if path.name.endswith(_REBUILT))):
         path.unlink(missing_ok=True)
     start_offset = read_offset(files.start_path)
     _delete([segment for segment, later in _with_later(_segments(directory)) if _ends_by(start_offset, later)])
@@ -141,46 +152,37 @@ def _truncate_at_damage(files: LogDirectory) -> None:
     # Compaction leaves gaps between segments, but only in records that it has synced.
     trusted_offset = max(read_offset(files.recovery_point_path), read_offset(files.clean_path))
     for segment, later in _with_later(_segments(Path(files.path))):
-        if _ends_by(trusted_offset, later):
-            _cut_at(segment, later[0].base_offset)
-            segment.rebuild_indexes()
-            continue
-        segment.resume_at(segment.base_offset)
-        for _ in segment.recover():
-            if later and segment.end_offset == later[0].base_offset:
-                break  # the power cut may have undone a truncation here
-        is_last = not later or segment.end_offset != later[0].base_offset
-        if is_last:
+        # The power cut may have undone the truncation of a segment at the start of the next one.
+        end = _intact_end(segment, later[0].base_offset if later else segment.base_offset + RELATIVE_OFFSET_MAX + 1)
+        if later and end.offset == later[0].base_offset:
+            os.truncate(segment.path, end.position)
+        elif not _ends_by(trusted_offset, later):
             _delete(later)
-        os.truncate(segment.path, segment.size_bytes)
-        segment.close()
-        if is_last:
+            if end.offset < trusted_offset:
+                Segment(files.path, trusted_offset).create()
+            else:
+                os.truncate(segment.path, end.position)
             return
 
 
-def _cut_at(segment: Segment, end_offset: int) -> None:
-    """Remove whatever follows `end_offset` in a synced segment: the power cut may have undone its truncation."""
-    size_bytes = 0
-    for position, header in segment.headers(0, segment.size_bytes):
-        if header.base_offset >= end_offset:
-            break
-        size_bytes = position + header.size_bytes
-        if header.last_offset + 1 == end_offset:
-            break  # what follows may be torn
-    if size_bytes < segment.size_bytes:
-        os.truncate(segment.path, size_bytes)
-        segment.size_bytes = size_bytes
+def _intact_end(segment: Segment, end_offset: int) -> Place:
+    """Return where the leading intact batches before `end_offset` end. Their gaps and epochs are no longer known."""
+    end = Place(0, segment.base_offset)
+    for run in runs(segment.open().read, end, segment.size_bytes, Expected((), {}, end_offset, unknown_gaps_from=0)):
+        end = run.end
+    return end
 
 
 def discard_unsynced(directory: Path) -> None:
     """Simulate the worst power cut: keep the records before the recovery point, and half of the next batch."""
     recovery_point = read_offset(LogDirectory(str(directory), b"").recovery_point_path)
     for segment, later in _with_later(_segments(directory)):
-        for position, header in segment.headers(0, segment.size_bytes):
-            if header.last_offset >= recovery_point:
-                _delete(later)
-                os.truncate(segment.path, min(position + header.size_bytes // 2, segment.size_bytes))
-                return
+        with suppress(CorruptBatchError):
+            for position, header in segment.open().headers(0, segment.size_bytes):
+                if header.last_offset >= recovery_point:
+                    _delete(later)
+                    os.truncate(segment.path, min(position + header.size_bytes // 2, segment.size_bytes))
+                    return
 
 
 def _files(directory: Path) -> list[Path]:
@@ -199,5 +201,5 @@ def _with_later(segments: list[Segment]) -> Iterator[tuple[Segment, list[Segment
 def _delete(segments: list[Segment]) -> None:
     """Delete segments from last to first, so that an interruption leaves no gap."""
     for segment in reversed(segments):
-        for path in (*segment.index_paths, segment.path):
+        for path in (*segment.index_paths, segment.transaction_index_path, segment.path):
             Path(path).unlink(missing_ok=True)

@@ -21,11 +21,11 @@ from brokerdemo.broker.core.replication.producer_state_manager import (
     ProducerStateManager,
     StoredBatch,
 )
+from brokerdemo.broker.storage.checksums import read_file
 from brokerdemo.broker.storage.segments import Segments
 from brokerdemo.kafka.record_batch import NO_PRODUCER_ID, NO_SEQUENCE, BatchHeader, TxnMarker
 from coordination.durable_file import replace_file
 from coordination.faults import disk
-from coordination.storage.errors import check_version
 
 _SNAPSHOT_HEADER = struct.Struct(">hIi")
 _SNAPSHOT_VERSION = 1
@@ -44,12 +44,17 @@ class StoredProducers:
     """A log's producer state together with its snapshot files.
 
     Truncation replaces `state`. `offsets` lists the offsets of the snapshots on disk, in ascending order.
+
+    If the replay has met a hole, the state lacks its batches. It is then not saved, and `undecided_offset` is the start
+    of the first transaction whose marker may be in a hole.
     """
 
     def __init__(self, directory: str, offsets: Iterable[int] = ()) -> None:
         self.state = ProducerStateManager()
         self.aborted = TransactionIndex(directory)
         self.offsets = sorted(offsets)
+        self.is_complete = True
+        self.undecided_offset = _NO_END
         self._directory = directory
 
     def assert_invariants(self, log_end_offset: int) -> None:
@@ -72,28 +77,36 @@ class StoredProducers:
         if state is None:
             return False
         self.state = state
-        self.aborted.truncate_to(offset)
         return True
 
-    def replay(self, segments: Segments) -> None:
-        """Rebuild the producer state from the newest usable snapshot and the batches after it.
+    def replay(self, segments: Segments) -> int:
+        """Rebuild the producer state from the newest usable snapshot and the batches after it. Return their number.
 
         A snapshot from before the first segment is unusable: the deleted batches after it may have included the marker
         of a transaction that the snapshot shows as open.
         """
-        self.aborted.truncate_to(segments.end_offset)
         begin = segments.start_offset
-        self.state = ProducerStateManager()
+        self.state, self.is_complete, self.undecided_offset = ProducerStateManager(), True, _NO_END
         for offset in reversed(self.offsets):
             if segments.start_offset <= offset <= segments.end_offset and self.resume_at(offset):
                 begin = offset
                 break
-        for header, marker in segments.headers(begin, segments.end_offset):
-            self.note(header, marker)
+        self.aborted.truncate_to(begin)
+        count = 0
+        for part in segments.replayed(begin):
+            if isinstance(part, range):
+                begun = (producer.transaction_offset for producer in self.state.with_open_transaction().values())
+                self.is_complete, self.undecided_offset = False, min([self.undecided_offset, *begun])
+            else:
+                self.note(*part)
+                count += 1
+        return count
 
     def save(self, segments: Segments) -> None:
         """Write the transaction indexes and a new snapshot, and delete old snapshots. May raise `OSError`."""
         self.aborted.write(segments.ends)
+        if not self.is_complete:
+            return
         offset = segments.end_offset
         disk.before_write()
         with disk.writing, open(self._path(offset), "wb") as file:
@@ -115,8 +128,8 @@ class StoredProducers:
         self.offsets.remove(offset)
 
     def _read(self, offset: int) -> ProducerStateManager | None:
-        with open(self._path(offset), "rb") as file, suppress(ValueError):
-            return decode_snapshot(file.read())
+        with suppress(ValueError):
+            return decode_snapshot(read_file(self._path(offset)))
         return None
 
     def _path(self, offset: int) -> str:
@@ -172,11 +185,14 @@ class TransactionIndex:
 
         int16 version | int64 producer id | int64 first offset | int64 offset of the marker | int64 last stable offset
 
+    `checksum` is the sum of the entries' CRCs, which the log's summary stores to verify the files.
+
     Kafka counterpart: TransactionIndex, AbortedTxn.
     """
 
     def __init__(self, directory: str) -> None:
         self.entries: list[AbortedTransaction] = []
+        self.checksum = 0
         self._directory = directory
         self._changed_from: int | None = None
 
@@ -186,23 +202,29 @@ class TransactionIndex:
         Entries beyond a segment's end, which a crash after a truncation can leave, are skipped.
         """
         for base_offset, end_offset in zip(base_offsets, [*base_offsets[1:], _NO_END], strict=True):
-            with suppress(FileNotFoundError), open(self._path(base_offset), "rb") as file:
-                data = file.read()
-                check_version(file.name, int.from_bytes(data[:2], "big"), _INDEX_VERSION)
-                entries = [AbortedTransaction._make(entry) for _, *entry in _ABORTED.iter_unpack(data)]
-                self.entries += [entry for entry in entries if entry.last_offset < end_offset]
+            data = read_file(self._path(base_offset))
+            whole = data[: len(data) - len(data) % _ABORTED.size]
+            entries = [AbortedTransaction._make(entry) for _, *entry in _ABORTED.iter_unpack(whole)]
+            self.entries += [entry for entry in entries if entry.last_offset < end_offset]
+        self.checksum = checksum_of(self.entries)
+
+    def replace(self, entries: list[AbortedTransaction]) -> None:
+        """Take the entries that a scan of the whole log has found. The caller restores each segment's file."""
+        self.entries, self.checksum, self._changed_from = entries, checksum_of(entries), None
 
     def add(self, entry: AbortedTransaction) -> None:
         """Append an entry, unless it is already present because its marker is being replayed."""
         assert entry.last_stable_offset <= entry.last_offset + 1, "the last stable offset is not beyond the log"
         if not self.entries or entry.last_offset > self.entries[-1].last_offset:
             self.entries.append(entry)
+            self.checksum += checksum_of([entry])
             self._note_change(entry.last_offset)
 
     def truncate_to(self, end_offset: int) -> None:
         """Remove the entries whose marker is at or after `end_offset`."""
         keep = self._behind(end_offset)
         if keep < len(self.entries):
+            self.checksum -= checksum_of(self.entries[keep:])
             del self.entries[keep:]
             self._note_change(end_offset)
 
@@ -211,7 +233,9 @@ class TransactionIndex:
 
     def advance_start_to(self, log_start_offset: int) -> None:
         """Remove the entries whose marker is before the new `log_start_offset`."""
-        del self.entries[: self._behind(log_start_offset)]
+        deleted = self._behind(log_start_offset)
+        self.checksum -= checksum_of(self.entries[:deleted])
+        del self.entries[:deleted]
 
     def write(self, segments: Iterable[tuple[int, int]]) -> None:
         """Rewrite the index files that have changed. `segments` gives each segment's base offset and end offset."""
@@ -224,9 +248,18 @@ class TransactionIndex:
 
     def write_one(self, base_offset: int, end_offset: int) -> None:
         """Write the index file of the segment from `base_offset` to `end_offset`."""
+        replace_file(self._path(base_offset), self._encoded(base_offset, end_offset), sync=False)
+
+    def restore_one(self, base_offset: int, end_offset: int) -> bool:
+        """Write a segment's index file again if it lacks the saved entries or has others. Return True if so."""
+        is_saved = self._changed_from is None or end_offset < self._changed_from
+        if is_damaged := is_saved and read_file(self._path(base_offset)) != self._encoded(base_offset, end_offset):
+            self.write_one(base_offset, end_offset)
+        return is_damaged
+
+    def _encoded(self, base_offset: int, end_offset: int) -> bytes:
         entries = self.entries[self._behind(base_offset) : self._behind(end_offset)]
-        data = b"".join(_ABORTED.pack(_INDEX_VERSION, *entry) for entry in entries)
-        replace_file(self._path(base_offset), data, sync=False)
+        return b"".join(_ABORTED.pack(_INDEX_VERSION, *entry) for entry in entries)
 
     def overlapping(self, begin: int, end: int) -> list[AbortedTransaction]:
         """Return the aborted transactions that may have records between the offsets `begin` and `end`."""
@@ -244,3 +277,7 @@ class TransactionIndex:
 
     def _path(self, base_offset: int) -> str:
         return f"{self._directory}/{base_offset:020d}.txnindex"
+
+
+def checksum_of(entries: Iterable[AbortedTransaction]) -> int:
+    return sum(crc32c(_ABORTED.pack(_INDEX_VERSION, *entry)) for entry in entries)

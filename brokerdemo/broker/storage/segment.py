@@ -3,118 +3,136 @@
 A segment is named after its base offset. Only the last (active) segment grows, and only its file stays open. Older
 segments are opened for each read, so a thousand logs need at most a thousand file descriptors.
 
-Bytes in a .log file are never overwritten while the process runs: a file is only appended to, truncated, removed, or
-replaced by renaming. A `LogSlice` may therefore be cut short, but it never reads different records.
+No decision rests on bytes that have not been verified (`batch_scan.py`, `checksums.py`). A read that meets something
+unexpected raises `DamagedLogError`, and leaves the segment *suspect*. `inspect` then reads the whole file, rebuilds the
+indexes, and finds the *holes*: the offsets whose batches are damaged or missing. The .log file is not changed, and the
+batches around the holes stay readable until `log_repair.py` replaces it.
 
-Kafka counterpart: LogSegment, FileRecords.
+Kafka counterpart: LogSegment.
 """
 
 import os
-from collections.abc import Iterator, Sequence
+from collections import deque
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from itertools import takewhile
 
-from brokerdemo.broker.storage.index import OffsetIndex, TimeIndex
+from brokerdemo.broker.core.replication.leader_epochs import LeaderEpochs
+from brokerdemo.broker.storage.batch_scan import Expected, Hole, Place, Run, runs, runs_and_holes
+from brokerdemo.broker.storage.checksums import SegmentSummary
+from brokerdemo.broker.storage.index import GapIndex, OffsetIndex, TimeIndex
+from brokerdemo.broker.storage.log_file import LogFile, LogSlice
+from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.record_batch import (
     HEADER_BYTES,
     LENGTH_OVERHEAD_BYTES,
-    MAGIC,
-    MAGIC_AT,
     NO_TIMESTAMP_MS,
     BatchHeader,
+    Buffer,
     CorruptBatchError,
-    TxnMarker,
     batches,
-    check,
-    read_header,
-    read_marker,
 )
+from brokerdemo.kafka.schema import INT64_MAX
 from coordination.faults import disk
-from coordination.storage.errors import check_version
 
 # As Kafka's index.interval.bytes.
 INDEX_INTERVAL_BYTES = 4096
 # How many batch positions are cached, since readers usually want the latest batch or the one after their last read.
 _RECENT_BATCHES = 64
-_HEADERS_WINDOW_BYTES = 2 * INDEX_INTERVAL_BYTES
-_BATCHES_WINDOW_BYTES = 1 << 20
+_COPY_BYTES = 1 << 20
 # An index has 32 bits for an offset.
 RELATIVE_OFFSET_MAX = 2**31 - 1
 
 # Kafka's suffixes for a segment that compaction is still writing, and for a finished one that is replacing others.
 CLEANED, SWAP = ".cleaned", ".swap"
+# The suffix of a segment that a repair is still writing.
+REPAIRED = ".repaired"
 
 
 class UnfinishedWriteError(OSError):
     """A write failed, and the partial batch that it left in the file could not be removed."""
 
 
-class LogFile:
-    """An open .log file. The descriptor is closed when neither the segment nor any slice refers to it."""
+class DamagedLogError(KafkaError):
+    """The batches at an offset are damaged or missing, or may be."""
 
-    __slots__ = ("fd",)
-
-    def __init__(self, fd: int) -> None:
-        self.fd = fd
-
-    def __del__(self) -> None:
-        os.close(self.fd)
-
-    def read(self, length: int, position: int) -> bytes:
-        return os.pread(self.fd, length, position)
+    def __init__(self, path: str, offset: int) -> None:
+        super().__init__(ErrorCode.KAFKA_STORAGE_ERROR, f"{path} is damaged at offset {offset}")
+        self.offset = offset
 
 
 @dataclass(slots=True)
-class LogSlice:
-    """A byte range of record batches in a file, for `sendfile`.
+class LogFacts:
+    """What a log and its segments share: what the batches must match, and what has been found wrong.
 
-    The slice keeps the file open even if the log is deleted. After a truncation, fewer than `length` bytes may be left;
-    a server that has already announced `length` to its peer must then close the connection.
+    Attributes:
+        leader_epochs: Empty while they are unknown.
+        may_have_gaps: Whether a segment that has lost its gap index may lack offsets without being damaged.
+        was_damaged: False as long as no segment has ever been suspect, which saves looking at each.
+        rebuilt: The names of the damaged files that were written again, until the broker has reported them.
+        notify: Called when a segment becomes suspect, or a file was rebuilt.
     """
 
-    file: LogFile
-    position: int
-    length: int
+    leader_epochs: LeaderEpochs = field(default_factory=LeaderEpochs)
+    may_have_gaps: bool = True
+    was_damaged: bool = False
+    rebuilt: list[str] = field(default_factory=list)
+    notify: Callable[[], None] = lambda: None
 
-    def __len__(self) -> int:
-        return self.length
+    def note_rebuilt(self, path: str) -> None:
+        self.rebuilt.append(os.path.basename(path))
+        self.notify()
 
-    @property
-    def fd(self) -> int:
-        return self.file.fd
 
-    def read_bytes(self) -> bytes:
-        return self.file.read(self.length, self.position)
+@dataclass(slots=True)
+class SegmentSlice(LogSlice):
+    """A slice whose batches should continue the log at `offset`. They have not been read yet."""
+
+    segment: Segment
+    offset: int
+
+    def verify(self) -> None:
+        """Read the batches, and end the slice before the first that is not intact. May raise `OSError`."""
+        self.length = self.segment.intact_bytes(self.read_bytes(), Place(self.position, self.offset), self.length)
 
 
 class Segment:
     """A .log file and its indexes.
 
-    `size_bytes` is the file's length. `end_offset`, the offset after the last record, is valid only for the active
-    segment.
+    `size_bytes` is the file's length, and `end_offset` is the base offset of the next segment or the log end offset.
     """
 
-    def __init__(self, directory: str, base_offset: int, size_bytes: int = 0) -> None:
+    def __init__(self, directory: str, base_offset: int, size_bytes: int = 0, facts: LogFacts | None = None) -> None:
         stem = f"{directory}/{base_offset:020d}"
         self.path = f"{stem}.log"
+        self.summary_path = f"{stem}.summary"
+        self.transaction_index_path = f"{stem}.txnindex"
+        self.facts = facts or LogFacts()
         self.base_offset = base_offset
         self.end_offset = base_offset
         self.size_bytes = size_bytes
         self.first_timestamp_ms = -1
         self.max_timestamp_ms = -1
+        self.holes: list[Hole] = []
+        self.suspect_offsets: set[int] = set()
+        """Where reads have met something unexpected since the last `inspect`."""
         self._max_timestamp_offset = -1
         self._offset_index = OffsetIndex(f"{stem}.index")
         self._time_index = TimeIndex(f"{stem}.timeindex")
+        self._gap_index = GapIndex(f"{stem}.gapindex")
+        self._gaps: dict[int, int] = {}  # the gap index, by absolute offsets
+        self._summary: SegmentSummary | None = None  # as it was last written or read
         self._indexes_loaded = size_bytes == 0
         self._indexed_to = 0  # the position of the last batch that has an index entry
-        self._recent: dict[int, int] = {}  # base offset of a batch -> its position
+        self._recent: dict[int, int] = {}  # the offset at which a batch continues the log -> its position
         self._file: LogFile | None = None
 
-    @classmethod
-    def cleaned(cls, directory: str, base_offset: int) -> Segment:
-        """Create an empty .cleaned segment for compaction to fill; see `Segments.replace`."""
-        segment = cls(directory, base_offset)
-        segment.path += CLEANED
+    def rewritten(self, suffix: str, base_offset: int | None = None) -> Segment:
+        """Create an empty segment for compaction or a repair to fill; see `Segments.replace`."""
+        base_offset = self.base_offset if base_offset is None else base_offset
+        segment = Segment(os.path.dirname(self.path), base_offset, facts=self.facts)
+        segment.path += suffix
         with suppress(FileNotFoundError):
             os.unlink(segment.path)
         segment.create()
@@ -124,6 +142,19 @@ class Segment:
         os.rename(self.path, path)
         self.path = path
 
+    @property
+    def _indexes(self) -> tuple[OffsetIndex, TimeIndex, GapIndex]:
+        return self._offset_index, self._time_index, self._gap_index
+
+    @property
+    def index_paths(self) -> tuple[str, ...]:
+        """The files that describe this .log file alone, the summary first. The transaction index has no positions."""
+        return self.summary_path, *(index.path for index in self._indexes)
+
+    @property
+    def is_damaged(self) -> bool:
+        return bool(self.holes or self.suspect_offsets)
+
     # --- appending
 
     def create(self) -> LogFile:
@@ -131,7 +162,22 @@ class Segment:
         self._file = LogFile(os.open(self.path, os.O_RDWR | os.O_APPEND | os.O_CREAT, 0o644))
         return self._file
 
-    def write(self, parts: Sequence[bytes | memoryview], size: int) -> None:
+    @property
+    def is_open(self) -> bool:
+        return self._file is not None
+
+    @property
+    def gap_count(self) -> int:
+        return len(self._gaps)
+
+    def accepts_appends(self) -> bool:
+        """Return False if the segment is damaged, or something else has deleted its file or changed its length."""
+        status = os.fstat(self.open().fd)
+        if status.st_size != self.size_bytes or not status.st_nlink:
+            self.suspect(self.end_offset)
+        return not self.is_damaged
+
+    def write(self, parts: Sequence[Buffer], size: int) -> None:
         """Append `parts`, which total `size` bytes. If this raises `OSError`, the partial write is rolled back."""
         fd = (self._file or self.create()).fd
         try:
@@ -151,6 +197,9 @@ class Segment:
     def note(self, header: BatchHeader) -> None:
         """Index the batch that has just been written at `size_bytes`, and advance the segment's end past it."""
         position = self.size_bytes
+        self._remember(Place(position, self.end_offset))
+        if header.base_offset > self.end_offset:
+            self.skip_to(header.base_offset)
         last = header.base_offset + header.last_offset_delta
         if header.max_timestamp_ms > self.max_timestamp_ms:
             self.max_timestamp_ms = header.max_timestamp_ms
@@ -161,12 +210,18 @@ class Segment:
             self._offset_index.add(last - self.base_offset, position)
             self._add_time_entry()
             self._indexed_to = position
-        self._remember(header, position)
         self.size_bytes = position + header.batch_length + LENGTH_OVERHEAD_BYTES
         self.end_offset = last + 1
 
-    def _remember(self, header: BatchHeader, position: int) -> None:
-        self._recent[header.base_offset] = position
+    def skip_to(self, offset: int) -> None:
+        """Record that no batch has the offsets from the segment's end to `offset`."""
+        if offset > self.end_offset:
+            self._gap_index.add(self.end_offset - self.base_offset, offset - self.base_offset)
+            self._gaps[self.end_offset] = offset
+            self.end_offset = offset
+
+    def _remember(self, place: Place) -> None:
+        self._recent[place.offset] = place.position
         if len(self._recent) > _RECENT_BATCHES:
             del self._recent[next(iter(self._recent))]
 
@@ -175,225 +230,275 @@ class Segment:
             self._time_index.add(self.max_timestamp_ms, self._max_timestamp_offset - self.base_offset)
 
     def write_indexes(self) -> None:
-        """Write the new index entries to disk. After an `OSError`, the next call writes them."""
+        """Write the new index entries and then the summary. After an `OSError`, the next call writes them.
+
+        A segment with holes keeps the files that describe it as it should be.
+        """
+        if self.holes:
+            return
         self._add_time_entry()
-        (_, last_position), (last_timestamp_ms, _) = self._offset_index.last, self._time_index.last
-        assert last_position <= self.size_bytes, "the offset index points into the file"
-        if self.max_timestamp_ms >= 0:
-            assert last_timestamp_ms == self.max_timestamp_ms, "retention reads the highest timestamp from the index"
-        self._offset_index.write()
-        self._time_index.write()
+        assert self._offset_index.last[1] <= self.size_bytes, "the offset index points into the file"
+        for index in self._indexes:
+            index.write()
+        checksums = tuple(index.checksum for index in self._indexes)
+        summary = SegmentSummary(self.size_bytes, self.end_offset, self.max_timestamp_ms, checksums)
+        summary.write(self.summary_path)
+        self._summary = summary
 
     def close(self) -> None:
         """Finish appending: write the indexes and drop them from memory. They are loaded again on demand.
 
-        After an `OSError`, no later segment may be created. Retention would trust the outdated time index of this one.
+        After an `OSError`, no later segment may be created: this one would then not match its summary.
         """
         self.release()
-        if self.size_bytes:
+        if self.end_offset > self.base_offset:
             self.write_indexes()
-        self._offset_index.clear()
-        self._time_index.clear()
-        self._indexes_loaded = self.size_bytes == 0
+            if not self.is_damaged:
+                self.end_at_next(self.end_offset)
+
+    def end_at_next(self, base_offset: int) -> None:
+        """Make this an inactive segment, which the one at `base_offset` follows and which is loaded on demand."""
+        for index in self._indexes:
+            index.clear()
+        self.end_offset, self._gaps, self._indexes_loaded = base_offset, {}, False
 
     def release(self) -> None:
         """Drop the reference to the open file, which is closed once no slice uses it."""
         self._file = None
         self._recent.clear()
 
-    @property
-    def index_paths(self) -> tuple[str, ...]:
-        transaction_index = self.path.removesuffix(".log") + ".txnindex"
-        return self._offset_index.path, self._time_index.path, transaction_index
-
     # --- the end of the file: recovery and truncation
 
-    def resume_at(self, offset: int) -> bool:
-        """Restore the active segment's state up to `offset` from its indexes. `recover` then reads the rest.
+    def recover(self, known_end_offset: int) -> None:
+        """Restore the active segment's state from its summary, and index the intact batches that follow.
 
-        Return False if the indexes do not lead to a batch boundary at `offset`.
+        The log is known to reach `known_end_offset`, and to have recorded its gaps up to there. If the intact batches
+        end earlier, the segment still ends there, and has holes.
         """
-        self._indexes_loaded = True
-        if offset == self.base_offset:
-            self._end_at(0)
-            return True
-        self._offset_index.read(self.size_bytes)
-        self._time_index.read()
-        begin = self._offset_index.position_before(offset - self.base_offset)
-        try:
-            for position, header in self.headers(begin, self.size_bytes):
-                if position - begin > INDEX_INTERVAL_BYTES:
-                    break  # entries are missing
-                if header.last_offset + 1 == offset:
-                    end = position + header.size_bytes
-                    if end <= self.size_bytes:
-                        self._end_at(end)
-                        return True
-                    break
-        except CorruptBatchError:
-            pass
-        return False
+        summary, file_bytes = SegmentSummary.read(self.summary_path), self.size_bytes
+        known_end_offset = max(known_end_offset, summary.end_offset if summary else 0)
+        expected = self._expected_of_stored(self.base_offset + RELATIVE_OFFSET_MAX + 1)
+        if self.facts.may_have_gaps or not known_end_offset:
+            expected.unknown_gaps_from = min(expected.unknown_gaps_from, known_end_offset)
+        file = self.create()
+        damaged = self._damaged_indexes() if summary else []
+        self.size_bytes, self._indexes_loaded = 0, True
+        if summary is not None and summary.size_bytes <= file_bytes and self._read_indexes(summary):
+            self.size_bytes, self.end_offset = summary.size_bytes, summary.end_offset
+            self._continue_indexes()
+            with suppress(CorruptBatchError):  # this timestamp only decides when the segment is rolled
+                for _, header in file.headers(0, min(HEADER_BYTES, self.size_bytes)):
+                    self.first_timestamp_ms = header.max_timestamp_ms
+        for run in runs(file.read, Place(self.size_bytes, self.end_offset), file_bytes, expected):
+            for header, _ in batches(run.data):
+                self.note(header)
+        if self.end_offset < known_end_offset:
+            self.end_offset, self._gaps = known_end_offset, {**expected.gaps, **self._gaps}
+            finish(self.inspect())
+        elif damaged:
+            self.write_indexes()
+            self.facts.note_rebuilt(damaged[0])
 
-    def _end_at(self, position: int) -> None:
-        """Reset the indexes and the fields to their state when the file ended at `position`."""
-        self._offset_index.truncate(position)
-        last, begin = self._offset_index.last
-        self._time_index.truncate(last + 1)
+    def _continue_indexes(self) -> None:
+        """Prepare to note the batches that follow the last entries of the indexes."""
         self.max_timestamp_ms, relative = self._time_index.last
         self._max_timestamp_offset = self.base_offset + relative
-        if begin:
-            self.first_timestamp_ms = next(self.headers(0, position))[1].max_timestamp_ms
-        self._recent.clear()
-        self._indexed_to = self.size_bytes = begin
-        self.end_offset = self.base_offset
-        for _, header in self.headers(begin, position):
-            self.note(header)
-
-    def recover(self) -> Iterator[tuple[BatchHeader, TxnMarker | None]]:
-        """Validate, index and yield each batch after the current end, stopping at the first torn or corrupt one."""
-        file = self.create()
-        wanted = _BATCHES_WINDOW_BYTES
-        while True:
-            begin = self.size_bytes
-            window = file.read(wanted, begin)
-            try:
-                for header, batch in batches(window):
-                    check(header, batch)
-                    if header.base_offset < self.end_offset:
-                        return  # left over from a truncation; a forward gap is valid and comes from compaction
-                    if header.last_offset - self.base_offset > RELATIVE_OFFSET_MAX:
-                        return  # garbage in the offset, which the checksum does not cover
-                    self.note(header)
-                    yield header, read_marker(batch) if header.is_control else None
-                if self.size_bytes == begin:
-                    # Nothing more, or a batch that is larger than the window.
-                    larger = read_header(window).size_bytes if len(window) >= HEADER_BYTES else 0
-                    if larger <= wanted or begin + larger > os.fstat(file.fd).st_size:
-                        return
-                    wanted = larger
-            except CorruptBatchError:
-                return
+        _, self._indexed_to = self._offset_index.last
 
     def stored_end_offset(self) -> int:
-        """Return the offset after the last complete batch in the file, without modifying it."""
-        self._offset_index.read(self.size_bytes)
-        _, begin = self._offset_index.last
-        end_offset = self.base_offset
+        """Return the offset after the last complete batch in the file, without modifying or verifying it."""
+        summary = SegmentSummary.read(self.summary_path)
+        begin, end_offset = 0, self.base_offset
+        if summary is not None and summary.size_bytes <= self.size_bytes:
+            begin, end_offset = summary.size_bytes, summary.end_offset
         with suppress(CorruptBatchError):
-            for position, header in self.headers(begin, self.size_bytes):
+            for position, header in self.open().headers(begin, self.size_bytes):
                 if position + header.size_bytes <= self.size_bytes:
                     end_offset = header.last_offset + 1
                 else:
                     end_offset = max(end_offset, header.base_offset)
         return end_offset
 
-    def rebuild_indexes(self) -> None:
-        """Rebuild and write the indexes of an inactive segment from its batch headers.
-
-        If a read fails, the segment keeps its size, so that no reader skips the batches that were not indexed.
-        """
-        size_bytes = self.size_bytes
-        self._indexes_loaded = True
-        self._offset_index.clear()
-        try:
-            self._end_at(size_bytes)
-        except OSError:
-            self.size_bytes, self.max_timestamp_ms, self._indexes_loaded = size_bytes, -1, False
-            raise
-        self.write_indexes()
-
     def cut_behind_end(self) -> int:
         """Truncate the file to `size_bytes`, and return the number of bytes removed."""
-        fd = (self._file or self.create()).fd
-        cut_bytes = os.fstat(fd).st_size - self.size_bytes
-        if cut_bytes > MAGIC_AT:
-            # A crash leaves the beginning of a batch, or zeros.
-            check_version(self.path, os.pread(fd, 1, self.size_bytes + MAGIC_AT)[0], MAGIC)
-        if cut_bytes:
-            os.ftruncate(fd, self.size_bytes)
+        file = self._file or self.create()
+        if cut_bytes := file.size_bytes - self.size_bytes:
+            os.ftruncate(file.fd, self.size_bytes)
         return cut_bytes
 
-    def truncate(self, position: int) -> None:
-        """Truncate the segment at `position`, which must be the start of a batch."""
-        self._load_indexes()
-        self._end_at(position)
+    def truncation_place(self, offset: int) -> Place:
+        """Return where the segment ends without the batch that contains `offset`. May raise `DamagedLogError`."""
+        if offset <= self.base_offset:
+            return Place(0, self.base_offset)
+        if (hole := self.hole_at(offset)) is not None:
+            return Place(hole.begin.position, offset)
+        place = self._place_before(offset)
+        for header, batch in self._batches_from(place):
+            if header.last_offset >= offset:
+                break
+            place = Place(place.position + len(batch), header.last_offset + 1)
+        return place
+
+    def truncate(self, place: Place) -> None:
+        """End the segment at the result of `truncation_place`. A damaged file stays as it is, until it is repaired."""
+        if self.is_damaged:
+            self.end_offset = place.offset
+            finish(self.inspect())
+            return
+        begin = self._place_before(place.offset)
+        kept = [header for header, _ in self._batches_from(begin, place.position)]
+        with suppress(FileNotFoundError):
+            os.unlink(self.summary_path)
+        self._offset_index.truncate(begin.position)
+        self._time_index.truncate(self._offset_index.last[0] + 1)
+        self._gap_index.truncate(begin.offset - self.base_offset + 1)
+        self._continue_indexes()
+        self.size_bytes, self.end_offset = begin
+        for header in kept:
+            self.note(header)
         self.cut_behind_end()
 
     # --- reading
 
     def open(self) -> LogFile:
-        """Return the .log file, opened for reading."""
-        return self._file or LogFile(os.open(self.path, os.O_RDONLY))
+        """Return the .log file, opened for reading. Raise `DamagedLogError` if it is missing."""
+        try:
+            return self._file or LogFile(os.open(self.path, os.O_RDONLY))
+        except FileNotFoundError:
+            raise self.suspect(self.base_offset) from None
 
-    def headers(self, position: int, end: int) -> Iterator[tuple[int, BatchHeader]]:
-        """Yield (position, header) for each batch from `position` to `end`, without reading the records."""
-        file = self.open()
-        window, window_begin = b"", position
-        while position + HEADER_BYTES <= end:
-            if position + HEADER_BYTES > window_begin + len(window):
-                window, window_begin = file.read(_HEADERS_WINDOW_BYTES, position), position
-            header = read_header(window, position - window_begin)
-            yield position, header
-            position += header.size_bytes
+    def slice(self, offset: int, up_to_offset: int, max_bytes: int, at_least_one: bool) -> SegmentSlice | None:
+        """Do the work of `PartitionLog.find` in this segment. Return None if it has no such batch, or none fits."""
+        begin = self.locate(offset)
+        if begin.offset in self.suspect_offsets:
+            raise DamagedLogError(self.path, offset)
+        limit = next((hole.begin for hole in self.holes if hole.begin.offset > offset), None)
+        limit = limit or Place(self.size_bytes, self.end_offset)
+        end = limit.position if up_to_offset >= limit.offset else self.locate(up_to_offset).position
+        if end <= begin.position:
+            return None
+        file, length = self.open(), end - begin.position
+        if length > max_bytes:
+            # Kafka would also send part of the next batch, which clients discard.
+            length = min(length, self._whole_batches(file, begin, max_bytes, at_least_one))
+        return SegmentSlice(file, begin.position, length, self, begin.offset)
 
-    def marker_at(self, position: int, header: BatchHeader) -> TxnMarker | None:
-        """Return the transaction marker in the batch at `position`, or None if it is a batch of records."""
-        return read_marker(self.open().read(header.size_bytes, position)) if header.is_control else None
+    def _whole_batches(self, file: LogFile, begin: Place, max_bytes: int, at_least_one: bool) -> int:
+        """Return the length of the batches from `begin` on that fit into `max_bytes`."""
+        limit = begin.position + max_bytes
+        end = max(begin.position, self._offset_index.last_position(limit))
+        try:
+            for position, header in file.headers(end, self.size_bytes):
+                if position + header.size_bytes > limit and not (at_least_one and position == begin.position):
+                    break
+                end = position + header.size_bytes
+        except CorruptBatchError:
+            if end == begin.position:
+                raise self.suspect(begin.offset) from None
+        return end - begin.position
 
-    def batches(self, begin_offset: int = 0) -> Iterator[tuple[BatchHeader, bytes]]:
-        """Yield the header and bytes of each batch, starting with the one that contains `begin_offset`."""
-        begin = self.position_of(begin_offset) if begin_offset > self.base_offset else 0
-        for position, header in self.headers(begin, self.size_bytes):
-            yield header, self.open().read(header.size_bytes, position)
+    def intact_bytes(self, data: bytes, begin: Place, length: int) -> int:
+        """Return how much is intact of the `length` bytes from `begin`, for which the file has returned `data`."""
+        intact = self._expected().intact_start(data, begin.offset)
+        if intact.position < length:
+            self.suspect(intact.offset)
+        elif begin.position + length < self.size_bytes and not self.holes:
+            self._remember(Place(begin.position + length, intact.offset))
+        return intact.position
 
-    def position_of(self, offset: int) -> int:
-        """Return the position of the batch that contains `offset`, or the file size if it is after all records."""
+    def locate(self, offset: int) -> Place:
+        """Return the place of the batch that contains `offset`, or of the next one, or the segment's end."""
         position = self._recent.get(offset)
         if position is not None:
-            return position
-        self._load_indexes()
-        for position, header in self.headers(
-            self._offset_index.position_before(offset - self.base_offset), self.size_bytes
-        ):
-            if header.last_offset >= offset:
-                return position
-        return self.size_bytes
+            return Place(position, offset)
+        later = (place for place, header in self.headers(offset) if header.last_offset >= offset)
+        return next(later, Place(self.size_bytes, self.end_offset))
 
-    def end_of_batches(self, begin: int, limit: int) -> int:
-        """Return the end position of the last complete batch between the batch boundary `begin` and `limit`.
+    def headers(self, offset: int) -> Iterator[tuple[Place, BatchHeader]]:
+        """Yield the place and header of each batch, starting at or shortly before the one that contains `offset`.
 
-        The position is cached, so a reader that continues there needs no index lookup.
+        Only the offsets are verified. Raise `DamagedLogError` at the first that is wrong.
         """
-        end = max(begin, self._offset_index.last_position(limit))
-        for position, header in self.headers(end, self.size_bytes):
-            end = position
-            if position + header.size_bytes > limit:
-                self._remember(header, position)
-                break
-        return end
+        place = self._place_before(offset)
+        with suppress(CorruptBatchError):
+            for position, header in self.open().headers(place.position, self.size_bytes) if self.size_bytes else ():
+                if header.base_offset != self._gaps.get(place.offset, place.offset) or self.hole_at(place.offset):
+                    break
+                yield place, header
+                place = Place(position + header.size_bytes, header.last_offset + 1)
+        self._check_end(place)
 
-    def position_before_timestamp(self, timestamp_ms: int) -> int:
-        """Return a position before which every record is older than `timestamp_ms`."""
+    def batches(self, begin_offset: int = 0) -> Iterator[tuple[BatchHeader, memoryview]]:
+        """Yield the header and bytes of each batch, starting with the one that contains `begin_offset`.
+
+        Raise `DamagedLogError` at the first batch that is not intact.
+        """
+        place = self._place_before(max(begin_offset, self.base_offset))
+        return (each for each in self._batches_from(place) if each[0].last_offset >= begin_offset)
+
+    def batches_between(self, begin_offset: int, end_offset: int) -> Iterator[tuple[BatchHeader, memoryview]]:
+        """Yield the batches from the start of the segment or the end of a hole, to the next hole or the end."""
+        if begin_offset < end_offset:
+            end = next((hole.begin.position for hole in self.holes if hole.begin.offset == end_offset), None)
+            yield from self._batches_from(self._place_before(begin_offset), end)
+
+    def _batches_from(self, place: Place, end: int | None = None) -> Iterator[tuple[BatchHeader, memoryview]]:
+        holes = (hole.begin.position for hole in self.holes if hole.begin >= place and hole.end != place)
+        limit = next(holes, self.size_bytes) if end is None else end
+        for run in runs(self.open().read, place, limit, self._expected()) if place.position < limit else ():
+            yield from batches(run.data)
+            place = run.end
+        if place.position != end:
+            self._check_end(place)
+
+    def _check_end(self, place: Place) -> None:
+        """Raise `DamagedLogError` unless a scan that has stopped at `place` has seen all batches."""
+        if place.position != self.size_bytes or not self._expected().is_complete_at(place.offset):
+            is_known = any(hole.begin == place for hole in self.holes)
+            raise DamagedLogError(self.path, place.offset) if is_known else self.suspect(place.offset)
+
+    def _place_before(self, offset: int) -> Place:
+        """Return a place from which a scan soon reaches `offset`. Raise `DamagedLogError` if that is in a hole."""
         self._load_indexes()
-        return self._offset_index.position_before(self._time_index.offset_before(timestamp_ms))
+        if self.hole_at(offset):
+            raise DamagedLogError(self.path, offset)
+        after_holes = max((hole.end for hole in self.holes if hole.end.offset <= offset), default=None)
+        place = after_holes or Place(0, self.base_offset)
+        relative, position = self._offset_index.entry_before(offset - self.base_offset)
+        if relative < 0 or position < place.position:
+            return place
+        with suppress(CorruptBatchError):
+            for _, header in self.open().headers(position, self.size_bytes):
+                return Place(position + header.size_bytes, self.base_offset + relative + 1)
+        raise self.suspect(self.base_offset + relative)
+
+    def _expected(self) -> Expected:
+        return Expected(self.facts.leader_epochs.entries, self._gaps, self.end_offset)
+
+    # --- timestamps
+
+    def offset_before_timestamp(self, timestamp_ms: int) -> int:
+        """Return an offset before which every record is older than `timestamp_ms`."""
+        self._load_indexes()
+        return self.base_offset + self._time_index.offset_before(timestamp_ms)
 
     def max_timestamp_before(self, offset: int) -> int:
         """Return the highest timestamp of the records before `offset`, or -1."""
+        if offset >= self.end_offset:
+            self.confirm()
+            return self.max_timestamp_ms
         self._load_indexes()
-        highest_ms, relative = self._time_index.entry_before(offset - self.base_offset)
-        for _, header in self.headers(self._offset_index.position_before(relative), self.size_bytes):
-            if header.base_offset >= offset:
-                break
-            highest_ms = max(highest_ms, header.max_timestamp_ms)
-        return highest_ms
+        highest_ms, _ = self._time_index.entry_before(offset - self.base_offset)
+        # The time index has the highest timestamp up to each entry of the offset index.
+        indexed, _ = self._offset_index.entry_before(offset - self.base_offset)
+        headers = (header for header, _ in self.batches(self.base_offset + indexed + 1))
+        earlier = takewhile(lambda header: header.base_offset < offset, headers)
+        return max([highest_ms, *(header.max_timestamp_ms for header in earlier)])
 
     def last_timestamp_ms(self) -> int:
         """Return the segment's highest timestamp, or the file's modification time if no record has one."""
-        if self.max_timestamp_ms < 0:
-            self.max_timestamp_ms = self._time_index.last_written_ms()
-        if self.max_timestamp_ms < 0:
-            return self._modified_ms()
-        return self.max_timestamp_ms
+        self.confirm()
+        return self.max_timestamp_ms if self.max_timestamp_ms >= 0 else self._modified_ms()
 
     def is_older_than(self, timestamp_ms: int) -> bool:
         """Return True if all records are older than `timestamp_ms`.
@@ -404,34 +509,137 @@ class Segment:
             return False
         if self._modified_ms() < timestamp_ms:
             return True
-        with suppress(CorruptBatchError):  # a damaged segment must still expire
-            self._load_indexes()
-            tail = [header for _, header in self.headers(self._offset_index.last[1], self.size_bytes)]
-            return not tail or tail[-1].max_timestamp_ms != NO_TIMESTAMP_MS
-        return True
+        self._load_indexes()
+        tail = deque(self.batches(self.base_offset + self._offset_index.last[0]), maxlen=1)
+        return all(header.max_timestamp_ms != NO_TIMESTAMP_MS for header, _ in tail)
 
     def _modified_ms(self) -> int:
-        return int(os.stat(self.path).st_mtime * 1000)
+        file = self.open()
+        return int(os.fstat(file.fd).st_mtime * 1000)
 
-    def _load_indexes(self) -> None:
-        """Load the indexes of an inactive segment, rebuilding them if they are missing or inconsistent."""
+    # --- the summary and the indexes of an inactive segment
+
+    def confirm(self) -> None:
+        """Raise `DamagedLogError` unless the segment has the size and the end offset that its summary has."""
         if self._indexes_loaded:
             return
-        self._offset_index.read(self.size_bytes)
-        self._time_index.read()
-        if not self._index_is_whole():
-            self.rebuild_indexes()
+        self._summary = summary = self._summary or SegmentSummary.read(self.summary_path)
+        if summary is None:
+            finish(self.inspect())
+        elif (summary.size_bytes, summary.end_offset) != (self.size_bytes, self.end_offset):
+            raise self.suspect(self.base_offset)
+        else:
+            self.max_timestamp_ms = summary.max_timestamp_ms
+
+    def _load_indexes(self) -> None:
+        """Load the indexes of an inactive segment, rebuilding them if they are missing or damaged."""
+        self.confirm()
+        if not self._indexes_loaded and not (self._summary and self._read_indexes(self._summary)):
+            finish(self.inspect())
         self._indexes_loaded = True
 
-    def _index_is_whole(self) -> bool:
-        """Return True if the offset index's last entry points to its batch and no later entry is missing."""
-        last, begin = self._offset_index.last
-        try:
-            for position, header in self.headers(begin, self.size_bytes):
-                if begin > 0 and position == begin and header.last_offset != self.base_offset + last:
-                    return False
-                if position - begin > INDEX_INTERVAL_BYTES:
-                    return False
-        except CorruptBatchError:
+    def _read_indexes(self, summary: SegmentSummary) -> bool:
+        """Load all indexes. Return False, with none loaded, if one does not match the summary."""
+        if not all(index.read(checksum) for index, checksum in zip(self._indexes, summary.indexes, strict=True)):
+            for index in self._indexes:
+                index.clear()
             return False
+        self._gaps, self._summary = self._gap_index.absolute(self.base_offset), summary
         return True
+
+    # --- damage
+
+    def hole_at(self, offset: int) -> Hole | None:
+        return next((hole for hole in self.holes if offset in hole.offsets), None) if self.holes else None
+
+    def suspect(self, offset: int) -> DamagedLogError:
+        """Ask for an inspection, and return the error for the read that has failed at `offset`."""
+        self.suspect_offsets.add(offset)
+        self.facts.was_damaged = True
+        self.facts.notify()
+        return DamagedLogError(self.path, offset)
+
+    def restore_file(self) -> None:
+        """Write the file again if it was deleted while it was open. An empty segment gets an empty file."""
+        deleted, size_bytes = self._file, self.size_bytes
+        if not size_bytes and self.end_offset == self.base_offset:
+            os.ftruncate(self.create().fd, 0)
+            self.suspect_offsets.clear()
+        elif deleted is not None and not os.path.exists(self.path):
+            with open(self.path, "wb") as file:
+                file.writelines(deleted.read(_COPY_BYTES, position) for position in range(0, size_bytes, _COPY_BYTES))
+        else:
+            return
+        self.facts.note_rebuilt(self.path)
+
+    def verify(self) -> Iterator[None]:
+        """Read all files step by step. Leave the segment suspect if they are not what they are known to be."""
+        if self._damaged_indexes() and not self.holes:
+            self.suspect(self.base_offset)
+            return
+        holes = []
+        for part in self._scan():
+            if isinstance(part, Hole):
+                holes.append(part)
+            yield
+        if holes != self.holes:
+            self.suspect(self.base_offset)
+
+    def inspect(self) -> Iterator[None]:
+        """Find the holes and rebuild the indexes, step by step. Nothing may be appended meanwhile."""
+        found = Segment(os.path.dirname(self.path), self.base_offset, facts=self.facts)
+        for part in self._scan():
+            if isinstance(part, Run):
+                for header, _ in batches(part.data):
+                    found.note(header)
+            elif isinstance(part, Hole):
+                found.holes.append(part)
+                found.size_bytes, found.end_offset = part.end
+            yield
+        found.skip_to(self.end_offset)
+        found.release()
+        if found.holes:
+            found.max_timestamp_ms = max(found.max_timestamp_ms, self.max_timestamp_ms)
+            found._gaps = {**self._expected_of_stored(self.end_offset).gaps, **found._gaps}
+            self.facts.was_damaged = True
+            self.facts.notify()
+        else:
+            for path in self._damaged_indexes():
+                self.facts.note_rebuilt(path)
+            found.create()  # a segment that compaction has emptied may have lost its file
+            found.release()
+            found.write_indexes()
+        vars(self).update(vars(found))
+
+    def _scan(self) -> Iterator[Run | Hole | None]:
+        """Scan the file that now has the segment's name, as far as it now goes."""
+        expected, begin = self._expected_of_stored(self.end_offset), Place(0, self.base_offset)
+        try:
+            file = LogFile(os.open(self.path, os.O_RDONLY))
+        except FileNotFoundError:
+            expected.unknown_gaps_from = INT64_MAX
+            return runs_and_holes(lambda _length, _position: b"", begin, 0, expected)
+        return runs_and_holes(file.read, begin, file.size_bytes, expected)
+
+    def _expected_of_stored(self, end_offset: int) -> Expected:
+        """Return what the batches must match, even if some indexes are damaged."""
+        epochs = self.facts.leader_epochs.entries
+        if self._indexes_loaded:
+            return Expected(epochs, self._gaps, end_offset)
+        summary, gap_index = SegmentSummary.read(self.summary_path), GapIndex(self._gap_index.path)
+        if summary is not None and gap_index.read(summary.indexes[-1]):
+            return Expected(epochs, gap_index.absolute(self.base_offset), end_offset)
+        return Expected(epochs, {}, end_offset, self.base_offset if self.facts.may_have_gaps else INT64_MAX)
+
+    def _damaged_indexes(self) -> list[str]:
+        """Return the paths of the summary and of the indexes that do not have what was written to them."""
+        summary = SegmentSummary.read(self.summary_path)
+        if summary is None:
+            return [self.summary_path] if self._summary or not self._indexes_loaded else []
+        checked = zip(self._indexes, summary.indexes, strict=True)
+        return [index.path for index, checksum in checked if index.stored(checksum) is None]
+
+
+def finish(steps: Iterator[None]) -> None:
+    """Run all steps of an inspection at once."""
+    deque(steps, maxlen=0)

@@ -7,12 +7,14 @@ import os
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
+from itertools import pairwise
 from pathlib import Path
 from typing import NamedTuple
 
+from brokerdemo.broker.storage.batch_scan import Place
 from brokerdemo.broker.storage.log_directory import discard, log_files
-from brokerdemo.broker.storage.segment import CLEANED, SWAP, LogSlice, Segment
-from brokerdemo.kafka.record_batch import HEADER_BYTES, BatchHeader, CorruptBatchError, TxnMarker, read_header, records
+from brokerdemo.broker.storage.segment import SWAP, DamagedLogError, Segment, SegmentSlice, finish
+from brokerdemo.kafka.record_batch import BatchHeader, CorruptBatchError, TxnMarker, read_marker, records
 from coordination.durable_file import replace_file, sync_directory
 
 
@@ -28,6 +30,8 @@ class Segments:
     """A log's segments, in order. There is at least one, and the last is active. `end_offset` is the log end offset."""
 
     def __init__(self, segments: list[Segment]) -> None:
+        for segment, following in pairwise(segments):
+            segment.end_at_next(following.base_offset)
         self._segments = segments
         self.last = segments[-1]
         self.start_offset = segments[0].base_offset
@@ -67,13 +71,16 @@ class Segments:
     ) -> list[tuple[Segment, int]]:
         """Return the leading segments that end by `up_to_offset` and exceed a retention limit, with their end offsets.
 
-        A limit of -1 does not apply.
+        A limit of -1 does not apply. Raise `DamagedLogError` if a segment does not have the size that it should.
         """
+        for segment in self._segments if retention_bytes >= 0 else ():
+            segment.confirm()
         excess_bytes = self.size_bytes - retention_bytes if retention_bytes >= 0 else -1
         expired = []
         for segment, end_offset in self:
             if end_offset > up_to_offset or (segment is self.last and not segment.size_bytes):
                 break
+            segment.confirm()
             excess_bytes -= segment.size_bytes
             is_empty = not segment.size_bytes  # after compaction
             is_old = retention_ms >= 0 and (is_empty or segment.is_older_than(now_ms - retention_ms))
@@ -89,33 +96,42 @@ class Segments:
         place = bisect_right(self._segments, offset, key=lambda segment: segment.base_offset)
         return self._segments[place - 1], self._segments[place].base_offset
 
-    def read(self, offset: int, max_bytes: int, up_to_offset: int, at_least_one: bool) -> LogSlice | None:
-        """Do the work of `PartitionLog.read`, for an `offset` that lies before both `up_to_offset` and the log end."""
-        length = 0
-        while length <= 0 and offset < up_to_offset and offset < self.end_offset:
+    def find(self, offset: int, max_bytes: int, up_to_offset: int, at_least_one: bool) -> SegmentSlice | None:
+        """Do the work of `PartitionLog.find`."""
+        while offset < up_to_offset and offset < self.end_offset:
             segment, segment_end = self.holding(offset)
-            begin = segment.position_of(offset)
-            end = segment.size_bytes if up_to_offset >= segment_end else segment.position_of(up_to_offset)
-            length = end - begin
+            if (found := segment.slice(offset, up_to_offset, max_bytes, at_least_one)) is not None:
+                return found if found.length else None
             offset = segment_end  # compaction may have emptied the rest of this segment
-        file = segment.open()
-        if length > max_bytes:
-            # Kafka would also send part of the next batch, which clients discard.
-            length = segment.end_of_batches(begin, begin + max_bytes) - begin
-            if not length and at_least_one:
-                length = read_header(file.read(HEADER_BYTES, begin)).size_bytes
-        return LogSlice(file, begin, length) if length > 0 else None
+        return None
 
-    def headers(self, begin_offset: int, end_offset: int) -> Iterator[tuple[BatchHeader, TxnMarker | None]]:
-        """Yield the header and transaction marker (or None) of each batch from `begin_offset` to `end_offset`."""
+    def headers(self, begin_offset: int, end_offset: int) -> Iterator[BatchHeader]:
+        """Yield the header of each batch from `begin_offset` to `end_offset`. May raise `DamagedLogError`."""
         for segment, segment_end in self:
-            if segment_end <= begin_offset or not segment.size_bytes:
+            if segment_end <= begin_offset:
                 continue
-            begin = segment.position_of(max(begin_offset, segment.base_offset))
-            for position, header in segment.headers(begin, segment.size_bytes):
+            for _, header in segment.headers(max(begin_offset, segment.base_offset)):
                 if header.base_offset >= end_offset:
                     return
-                yield header, segment.marker_at(position, header)
+                if header.last_offset >= begin_offset:
+                    yield header
+
+    def replayed(self, offset: int) -> Iterator[tuple[BatchHeader, TxnMarker | None] | range]:
+        """Yield the header and marker of each intact batch from `offset` on, and the offsets of each hole."""
+        for segment, segment_end in self:
+            offset = max(offset, segment.base_offset)
+            while offset < segment_end:
+                try:
+                    for header, batch in segment.batches(offset):
+                        yield header, read_marker(batch) if header.is_control else None
+                        offset = header.last_offset + 1
+                    offset = segment_end
+                except DamagedLogError:
+                    if segment.suspect_offsets:
+                        finish(segment.inspect())
+                    elif (hole := segment.hole_at(offset)) is not None:
+                        yield hole.offsets
+                        offset = hole.end.offset
 
     # --- changes
 
@@ -134,32 +150,37 @@ class Segments:
         self.start_offset = self._segments[0].base_offset
         return removed
 
-    def truncate(self, offset: int) -> None:
-        """Remove the batch that contains `offset` and all later ones, and begin a new, empty segment."""
-        assert self.start_offset <= offset < self.end_offset, "the offset lies within the log"
-        segment, _ = self.holding(offset)
-        position = segment.position_of(offset)
+    def truncate(self, segment: Segment, place: Place) -> None:
+        """Remove all batches from a segment's `truncation_place` on, and begin a new, empty segment."""
         while self._segments[-1] is not segment:
             delete_segment(self._segments.pop())
-        if position == 0:
+        is_emptied = place.offset == segment.base_offset
+        if is_emptied:
             # The file is replaced in one step, because its name may be all that preserves the log end offset.
             segment.release()
-            _unlink(segment.index_paths)
+            _unlink([*segment.index_paths, segment.transaction_index_path])
             replace_file(segment.path, b"", sync=False)
-            self.end_offset = segment.base_offset
         else:
-            segment.truncate(position)
+            segment.truncate(place)
             segment.close()
-            self.end_offset = segment.end_offset
-        self.last = Segment(os.path.dirname(segment.path), self.end_offset)
+        self.end_offset = place.offset
+        self.last = Segment(os.path.dirname(segment.path), self.end_offset, facts=segment.facts)
         self.last.create()
-        if position == 0:
+        if is_emptied:
             self._segments.pop()  # not earlier, because a disk error must leave at least one segment
         self._segments.append(self.last)
-        assert self.end_offset <= offset, "no record at or after the offset remains"
+
+    def split(self, old: Segment, new: Segment) -> None:
+        """Let the synced segment `new` take the place of the end of `old`, which is about to be replaced."""
+        assert old.base_offset < new.base_offset < new.end_offset == old.end_offset, "it has the end of the segment"
+        _unlink(new.index_paths)
+        new.rename(os.path.splitext(new.path)[0])
+        old.end_offset = new.base_offset
+        self._segments.insert(self._segments.index(old) + 1, new)
+        new.close()
 
     def replace(self, old: list[Segment], new: Segment) -> None:
-        """Replace the segments `old` with their compacted version `new`.
+        """Replace the segments `old` with their compacted or repaired version `new`.
 
         A crash before the first rename changes nothing. A later crash leaves a complete .swap file, from which
         `finish_replacement` continues. Its name has the base offsets of the first and the last old segment. The
@@ -171,6 +192,7 @@ class Segments:
         assert old[-1] is not self.last, "the active segment is never compacted"
         assert new.base_offset == old[0].base_offset, "compaction does not move the start of a segment"
         path = old[0].path
+        new.skip_to(old[-1].end_offset)
         new.rename(f"{path}.{old[-1].base_offset}{SWAP}")
         sync_directory(Path(path).parent)
         _complete_swap(new, old[0], old[1:])
@@ -182,14 +204,14 @@ class Segments:
     def first_since(self, timestamp_ms: int, from_offset: int, up_to_offset: int) -> TimestampOffset | None:
         """Return the first record in the offset range whose timestamp is `timestamp_ms` or later, or None."""
         for segment in self._segments:
-            if not segment.size_bytes or segment.last_timestamp_ms() < timestamp_ms:
+            segment.confirm()
+            is_empty = not segment.size_bytes and not segment.holes
+            if is_empty or segment.end_offset <= from_offset or segment.last_timestamp_ms() < timestamp_ms:
                 continue
-            position = segment.position_before_timestamp(timestamp_ms)
-            for begin, header in segment.headers(position, segment.size_bytes):
+            for header, batch in segment.batches(max(from_offset, segment.offset_before_timestamp(timestamp_ms))):
                 if header.base_offset >= up_to_offset:
                     return None
-                if header.max_timestamp_ms >= timestamp_ms and header.last_offset >= from_offset:
-                    batch = segment.open().read(header.size_bytes, begin)
+                if header.max_timestamp_ms >= timestamp_ms:
                     record = _first_record_since(timestamp_ms, from_offset, header, batch)
                     if record is not None:
                         return record if record.offset < up_to_offset else None
@@ -197,7 +219,7 @@ class Segments:
 
     def latest(self, from_offset: int, up_to_offset: int) -> TimestampOffset | None:
         """Return the first record with the highest timestamp in the offset range, or None."""
-        older = (segment for segment in self._segments if segment.size_bytes and segment.base_offset < up_to_offset)
+        older = (segment for segment in self._segments if segment.base_offset < up_to_offset)
         highest_ms = max((segment.max_timestamp_before(up_to_offset) for segment in older), default=-1)
         return self.first_since(highest_ms, from_offset, up_to_offset) if highest_ms >= 0 else None
 
@@ -205,7 +227,7 @@ class Segments:
 def delete_segment(segment: Segment) -> None:
     """Delete a segment's files. The indexes go first, so that a crash leaves none for a later segment of this name."""
     segment.release()
-    _unlink(segment.index_paths)
+    _unlink([*segment.index_paths, segment.transaction_index_path])
     with suppress(FileNotFoundError):  # a segment in which nothing was written may have no file
         discard(segment.path, f"{os.path.dirname(segment.path)}.{segment.base_offset}")
 
@@ -216,22 +238,17 @@ def _unlink(paths: Iterable[str]) -> None:
             os.unlink(path)
 
 
-def _unlink_indexes(segment: Segment) -> None:
-    """Delete a segment's offset and time indexes. The transaction index stays valid, since it has no positions."""
-    _unlink(segment.index_paths[:2])
-
-
 def finish_replacement(directory: str, name: str) -> None:
-    """Recover from a crash during compaction: delete a .cleaned file, or complete the replacement by a .swap file."""
+    """Recover from a crash in a compaction or a repair: complete the replacement by a .swap file, or delete another."""
     path = f"{directory}/{name}"
-    if name.endswith(CLEANED):
+    if not name.endswith(SWAP):
         os.unlink(path)
         return
     base_offset, *last_base = (int(part) for part in name.split(".") if part.isdecimal())
     new = Segment(directory, base_offset, os.path.getsize(path))
     new.path = path
     # Series 0.2 did not name the last old segment.
-    last_offset = max(last_base or (header.last_offset for _, header in new.headers(0, new.size_bytes)), default=-1)
+    last_offset = last_base[0] if last_base else new.stored_end_offset() - 1
     stems = sorted(other.removesuffix(".log") for other in log_files(directory) if other.endswith(".log"))
     merged = [Segment(directory, int(stem)) for stem in stems if base_offset < int(stem) <= last_offset]
     sync_directory(Path(directory))
@@ -240,7 +257,7 @@ def finish_replacement(directory: str, name: str) -> None:
 
 def _complete_swap(new: Segment, first: Segment, merged: list[Segment]) -> None:
     """Let the durable .swap segment `new` replace the segment `first`, and the later segments `merged`."""
-    _unlink_indexes(first)
+    _unlink(first.index_paths)
     for segment in merged:
         delete_segment(segment)
     if merged:
@@ -249,7 +266,7 @@ def _complete_swap(new: Segment, first: Segment, merged: list[Segment]) -> None:
 
 
 def _first_record_since(
-    timestamp_ms: int, from_offset: int, header: BatchHeader, batch: bytes
+    timestamp_ms: int, from_offset: int, header: BatchHeader, batch: memoryview
 ) -> TimestampOffset | None:
     try:
         for record in records(batch):

@@ -23,6 +23,8 @@ from brokerdemo.kafka.schema import (
 )
 
 READ_COMMITTED = 1  # an isolation level, also of ListOffsets
+# A sender that may read any replica up to its log end, as with Kafka's DEBUGGING_REPLICA_ID.
+REPAIRING_REPLICA_ID = -2
 
 
 @message
@@ -114,6 +116,7 @@ class PartitionData:
     records: RecordsOrSlice | None = None
     discard_reason: str | None = tagged(10_000, 12, None)  # not in Kafka: why a follower must discard its log
     throttled_ms: Int32 = tagged(10_001, 12, -1)  # not in Kafka: the leader's pause, or -1 if it is not throttled
+    hole_end_offset: Int64 = tagged(10_002, 12, -1)  # not in Kafka: where the log continues, if it is damaged here
 
 
 @message

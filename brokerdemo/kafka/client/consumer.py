@@ -274,6 +274,8 @@ class Consumer:
                 # The offset was deleted by retention, or the topic was recreated: continue at the log start.
                 partition.old_offset = offset
                 partition.locate(Begin(Place.START))
+            elif answer.error_code == ErrorCode.CORRUPT_MESSAGE:
+                raise record_batch.CorruptBatchError(f"partition {partition.number} is damaged at offset {offset}")
             elif answer.error_code:
                 self._raise_if_lasting(answer.error_code)
             elif answer.diverging_epoch is not None:
@@ -297,6 +299,7 @@ class Consumer:
         aborted = sorted(answer.aborted_transactions or (), key=lambda transaction: transaction.first_offset)
         aborting: set[int] = set()  # producers currently inside an aborted transaction
         for header, batch in record_batch.batches(data):
+            record_batch.check(header, batch)
             while aborted and aborted[0].first_offset <= header.last_offset:
                 aborting.add(aborted.pop(0).producer_id)
             if header.is_control:

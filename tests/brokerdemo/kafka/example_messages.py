@@ -6,7 +6,7 @@ from typing import Annotated, Any, get_args, get_origin
 
 from brokerdemo.kafka.schema import Records, RecordsOrSlice, Uuid
 
-OWN_TAGS = (10_000, 10_001)  # of the fields that Kafka lacks
+OWN_TAGS = (10_000, 10_001, 10_002)  # of the fields that Kafka lacks
 
 
 def without_none(annotation: Any) -> tuple[Any, bool]:

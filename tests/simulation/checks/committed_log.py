@@ -43,7 +43,24 @@ def _decode_one(batch: bytes) -> Batch:
     return Batch(header, tuple(record_batch.records(batch)), None)
 
 
+remembered: dict[str, list[Batch]] = {}
+"""The batches that each damaged log should have, by its directory. Reading its files would find the damage for it."""
+
+
+def remember_batches(log: PartitionLog) -> None:
+    remembered[log.directory] = read_log(log, log.first_offset, log.log_end_offset)
+
+
+def note_write(log: PartitionLog, parts: Iterable[Buffer], *_arguments: object) -> None:
+    """Keep `remembered` up to date with an append."""
+    if log.directory in remembered and (new := decode(b"".join(parts))):
+        earlier = [batch for batch in remembered[log.directory] if batch.end <= log.log_end_offset]
+        remembered[log.directory] = earlier + new
+
+
 def read_log(log: PartitionLog, offset: int, end: int) -> list[Batch]:
+    if log.directory in remembered:
+        return [batch for batch in remembered[log.directory] if offset < batch.end <= min(end, log.log_end_offset)]
     batches: list[Batch] = []
     with unobserved():
         while (found := log.read(offset, 1 << 24, end)) is not None:

@@ -30,7 +30,7 @@ class ResponseInvariants(Observer):
         kernel.situations.update({FOLLOWER_READ: 0, STALE_FOLLOWER_READ: 0})
 
     def responded(self, broker: BrokerProcess, request: Request, response: Any) -> None:
-        if request.api is FETCH and request.body.replica.replica_id < 0:
+        if request.api is FETCH and request.body.replica.replica_id == -1:
             check = _problems_of_fetch if request.version > LAST_MESSAGE_SET_VERSION else _problems_of_message_set
             topics = response.responses
         elif request.api is LIST_OFFSETS:

@@ -18,7 +18,7 @@ from tests.simulation.cluster import BrokerProcess, Observer
 from tests.simulation.hooks import before_each_call
 from tests.simulation.system.kernel import kernel
 
-from .committed_log import Batch, CommittedLog, outcomes_of, read_log
+from .committed_log import Batch, CommittedLog, note_write, outcomes_of, read_log, remembered
 from .replication_invariants import ReplicationInvariants
 
 
@@ -37,6 +37,7 @@ class StorageInvariants(Observer):
         replication.commit_listeners.append(self._note_transactions)
         before_each_call(PartitionLog, "cleanable_segments", self._note_policy)
         before_each_call(PartitionLog, "_advance_start", self._check_deletion)
+        before_each_call(PartitionLog, "_write", note_write)
         before_each_call(topics, "_delete_from", self._note_request)
         before_each_call(TransactionCoordinatorService, "process_outputs", self._check_coordinator)
 
@@ -109,7 +110,7 @@ def problems_of_replica(replica: Replica, model: CommittedLog) -> Iterator[str]:
     The replica may be behind, or end with records that were never committed.
     """
     log = replica.log
-    if log.files.rejection:
+    if log.files.rejection or log.directory in remembered:
         return
     if read_offset(log.files.start_path) > log.log_end_offset:
         yield f"has stored a start offset beyond the end of {model}, which is going to hide new records"

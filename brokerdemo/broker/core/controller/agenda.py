@@ -35,6 +35,14 @@ def agenda(view: ControllerView) -> list[str]:
     ]
     if handing_over:
         work.append(f"the next leaders of {some(names(handing_over))} to take over")
+    damaged = [
+        (name, number)
+        for name, topic in view.topics.items()
+        for number, (state, _) in topic.states.items()
+        if state.damaged.keys() & view.brokers.keys()
+    ]
+    if damaged:
+        work.append(f"the damaged logs of {some(names(damaged))} to be repaired")
     if controller.leader_return_ms is not None:
         work.append("the preferred replicas to lead again")
     return work

@@ -110,6 +110,8 @@ class _Elector:
         self, topic: str, assignment: ReplicaAssignment, state: PartitionState, *, to_preferred: bool, forced: bool
     ) -> tuple[PartitionState | None, bool]:
         """Return a partition's next state, or None if it needs no change, and whether the election is unclean."""
+        if forced and state.has_unavailable_records and state.leader in self._live:
+            return elections.giving_up_damage(state), False
         settings, epoch = self._view.settings, self._controller_epoch
         unclean = self._is_on_loopback and settings.may_elect_uncleanly(topic)
         elect = partial(
@@ -334,7 +336,7 @@ class Controller:
         is_unclean: bool = False,
     ) -> Step:
         (topic, partition), epoch = where, self.controller_epoch
-        if old is not None and old.leader_epoch == new.leader_epoch and old.handover != new.handover:
+        if old is not None and old.leader_epoch == new.leader_epoch and old.elr == new.elr:
             return Step(operations, handover=where)
         facts: list[Fact] = []
         if new.leader == NO_LEADER:

@@ -20,6 +20,7 @@ Invariants:
 * The ISR is never empty. The controller only removes members; the leader adds them once they have caught up.
 * A member whose broker epoch has changed since it joined the ISR is removed, because it may have lost records.
 * A broker that is shutting down leads no partition that another in-sync replica could lead.
+* A replica that has reported damage is in the ISR only if no member is whole.
 
 Kafka counterpart: PartitionLeaderElectionAlgorithms and PartitionStateMachine.
 """
@@ -30,7 +31,7 @@ from dataclasses import replace
 from types import MappingProxyType
 
 from brokerdemo.broker.core.controller import log_recovery
-from brokerdemo.broker.znodes import NEVER_A_MEMBER, NO_LEADER, Handover, PartitionState, ReplicaAssignment
+from brokerdemo.broker.znodes import NEVER_A_MEMBER, NO_LEADER, Handover, PartitionState, Repair, ReplicaAssignment
 
 
 def first_state(
@@ -59,6 +60,7 @@ def is_at_rest(assignment: ReplicaAssignment, state: PartitionState, live: Mappi
         and not assignment.moving
         and not state.elr
         and state.handover is None
+        and not (state.damaged or state.checked)
         and state.broker_epochs.keys() == set(state.isr)
         and state.broker_epochs.keys() <= set(assignment.replicas)
         and state.broker_epochs.items() <= live.items()
@@ -126,8 +128,9 @@ def next_state(
 
     # A live member has not restarted.
     if never_left:
-        in_sync = [b for b in never_left if b not in stopping] or never_left
-        isr = tuple(b for b in _allowed(assignment, in_sync) if b in in_sync)
+        staying = [b for b in never_left if b not in stopping] or never_left
+        in_sync = [b for b in staying if b not in state.damaged] or staying
+        isr = tuple(b for b in _allowed(assignment, state, in_sync) if b in in_sync)
         preferred = assignment.target[0] if return_to_preferred else None
         best_first = sorted(isr, key=lambda broker: broker != preferred)
         if state.leader not in never_left:
@@ -140,7 +143,7 @@ def next_state(
             return changed(successors[0], isr)
         with_leader = tuple(b for b in assignment.replicas if b in isr or b == state.leader)
         new = state if set(with_leader) == set(state.isr) else changed(state.leader, with_leader)
-        new = replace(new, handover=Handover(successors) if successors else None)
+        new = _with_current_reports(replace(new, handover=Handover(successors) if successors else None), assignment)
         return None if new == state else new
 
     # A restarted member provably has its log. So does a sole replica, as far as anyone has it.
@@ -179,18 +182,34 @@ def _successors(state: PartitionState, isr: list[int], preferred: int | None) ->
     return [] if state.handover is None else [b for b in state.handover.successors if b in isr]
 
 
+def _with_current_reports(state: PartitionState, assignment: ReplicaAssignment) -> PartitionState:
+    """Return the state without the damage of former replicas, and without the checks of a move that has ended."""
+    damaged = {broker: damage for broker, damage in state.damaged.items() if broker in assignment.replicas}
+    return replace(state, damaged=damaged, checked=state.checked if assignment.only_removes else ())
+
+
+def giving_up_damage(state: PartitionState) -> PartitionState:
+    """Return the state in which the damaged replicas may leave gaps for the records that no live replica has."""
+    unavailable = {broker: damage for broker, damage in state.damaged.items() if damage.repair is Repair.UNAVAILABLE}
+    given_up = {broker: damage._replace(repair=Repair.GIVEN_UP) for broker, damage in unavailable.items()}
+    return replace(state, damaged={**state.damaged, **given_up})
+
+
 def _last_in_sync(assignment: ReplicaAssignment, state: PartitionState, live: Mapping[int, int]) -> int | None:
     """Return the live replica that left the ISR last: the best guess when no replica has reported its log end."""
     candidates = [b for b in assignment.replicas if b in live]
     return max(candidates, key=lambda b: state.former_isr.get(b, NEVER_A_MEMBER).rank, default=None)
 
 
-def _allowed(assignment: ReplicaAssignment, in_sync: list[int]) -> tuple[int, ...]:
+def _allowed(assignment: ReplicaAssignment, state: PartitionState, in_sync: list[int]) -> tuple[int, ...]:
     """Return the replicas allowed in the ISR: all of them, or only the target replicas once a reassignment is done.
 
     A reassignment is done when the added replicas are in sync, and either all target replicas are in sync or as many as
     in the old replica set. A dead replica that stays assigned therefore does not block the move of another replica.
+    If none is added, one that stays must first have found its log whole.
     """
+    if assignment.only_removes and set(state.checked).intersection(in_sync) <= state.damaged.keys():
+        return assignment.replicas
     if not assignment.moving or not set(assignment.adding) <= set(in_sync):
         return assignment.replicas
     required = min(len(in_sync) - len(assignment.adding), len(assignment.target))

@@ -102,6 +102,8 @@ def finish(
         return None  # a new replica has yet to catch up
     if any(broker in state.isr for broker in assignment.removing):
         return None  # `elections.py` takes an old replica out of the ISR first, once that does not weaken the ISR
+    if not state.has_whole_member and not set(assignment.removing).isdisjoint(assignment.original):
+        return None  # an old replica may have the records that the others lack
     if state.handover is not None:
         return None  # whoever waits for the move also waits for its change of leader
     if any(broker in assignment.removing for broker in state.elr or ()):

@@ -47,6 +47,11 @@ class LeaderEpochs:
         self.truncate_to(start_offset)
         self.entries.append(EpochStart(epoch, start_offset))
 
+    def epoch_at(self, offset: int) -> int:
+        """Return the epoch of the record at `offset`, or -1 if it precedes all epochs."""
+        place = bisect_right(self.entries, offset, key=lambda entry: entry.start_offset)
+        return self.entries[place - 1].epoch if place else NO_EPOCH
+
     def end_offset_for(self, epoch: int, log_end_offset: int) -> tuple[int, int]:
         """Return the largest known epoch up to `epoch` and its end offset, as OffsetForLeaderEpoch does.
 

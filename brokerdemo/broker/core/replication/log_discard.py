@@ -72,10 +72,11 @@ class Wait(enum.Enum):
 class Log(Protocol):
     """The properties of a `PartitionLog` that the decision reads."""
 
-    leader_epochs: LeaderEpochs
     was_compacted: bool
     clean_offset: int
 
+    @property
+    def leader_epochs(self) -> LeaderEpochs: ...
     @property
     def first_offset(self) -> int: ...
     @property

@@ -33,6 +33,7 @@ from dataclasses import dataclass, field, replace
 from heapq import heappop, heappush
 from itertools import count
 
+from brokerdemo.broker.core.replication.damage import OwnDamage
 from brokerdemo.broker.core.replication.handover import SuccessorSearch
 from brokerdemo.broker.core.replication.leader_epochs import LeaderEpochs
 from brokerdemo.broker.znodes import Handover, LogEnd, PartitionState, ReplicaAssignment
@@ -63,7 +64,7 @@ class IsrChange:
 
     state: PartitionState
     version: int
-    only_reports_successor: bool = False
+    keeps_isr: bool = False
 
 
 class WriteStatus(enum.Enum):
@@ -144,6 +145,10 @@ class Partition:
     _pending: PendingWrite | None = None
     _search: SuccessorSearch | None = None
     _ticked_ms: int = UNKNOWN
+    damage: OwnDamage = field(init=False)
+
+    def __post_init__(self) -> None:
+        self.damage = OwnDamage(self.broker_id)
 
     # --- the state znode
 
@@ -460,7 +465,10 @@ class Partition:
         if replica in self.isr and self.high_watermark >= self.unreplicated_end_offset:
             return True
         remote = self._remotes.get(replica)
-        return remote is not None and remote.log_end_offset >= self.unreplicated_end_offset
+        if remote is None:
+            return False
+        # A follower that has reached a hole in this log can get nothing more.
+        return remote.log_end_offset >= self.unreplicated_end_offset or self.damage.is_missing(remote.log_end_offset)
 
     def lacking_unreplicated(self) -> list[int]:
         """Return the leader's in-sync followers whose election could lose a record written without acks=all."""
@@ -517,7 +525,7 @@ class Partition:
         if ready is not None:
             reported = replace(reported, handover=Handover(self.awaited_successors, ready))
         if members == set(before) and self._pending is None and not has_obsolete_elr:
-            return None if ready is None else self._begin_write(reported, only_reports_successor=True)
+            return None if ready is None else self._begin_write(reported, keeps_isr=True)
         isr = tuple(b for b in self.assignment.replicas if b in members)
         epochs = {b: epoch for b, epoch in self.state.broker_epochs.items() if b in members}
         epochs |= {b: self._remotes[b].broker_epoch for b in isr if b not in before}
@@ -527,6 +535,12 @@ class Partition:
             elr = eligible_replicas((*state.elr, *before), isr, self.assignment.original, self.min_insync_replicas)
             state = replace(state, elr=elr)
         return self._begin_write(state)
+
+    def damage_report(self) -> IsrChange | None:
+        """Return the write that brings this replica's report of damage up to date, if one is due; see `damage.py`."""
+        if self.state is None or (state := self.damage.report(self.state, self.assignment)) is None:
+            return None
+        return self._begin_write(state, keeps_isr=True) if self._may_write else None
 
     def log_end_report(self, epochs: LeaderEpochs) -> IsrChange | None:
         """Return the write that reports this log's end, if the controller has asked for it; see `log_recovery`.
@@ -560,8 +574,8 @@ class Partition:
     def _may_write(self) -> bool:
         return self._pending is None or self._pending.status is WriteStatus.RETRY_DUE
 
-    def _begin_write(self, state: PartitionState, *, only_reports_successor: bool = False) -> IsrChange:
-        change = IsrChange(state, self.version, only_reports_successor)
+    def _begin_write(self, state: PartitionState, *, keeps_isr: bool = False) -> IsrChange:
+        change = IsrChange(state, self.version, keeps_isr)
         members = tuple(dict.fromkeys((*self.maximal_isr, *state.isr)))
         has_named_successor = self._pending is not None and self._pending.names_successor
         self._pending = PendingWrite(change, members, has_named_successor or state.ready_successor is not None)
@@ -571,11 +585,14 @@ class Partition:
         """Return True if a follower may join the ISR.
 
         It must have read the current assignment and not be leaving it, must have the current broker epoch, and must
-        have reached both the high watermark and the start offset of the leader epoch.
+        have reached both the high watermark and the start offset of the leader epoch. If its log is damaged, those of
+        all members must be too.
         """
+        assert self.state is not None
         return (
             remote.topic_version >= self.topic_version
             and replica not in self.assignment.removing
+            and not (replica in self.state.damaged and self.state.has_whole_member)
             and remote.log_end_offset >= max(self.high_watermark, self.epoch_start_offset)
             and remote.broker_epoch != UNKNOWN
             and remote.broker_epoch == self.live.get(replica)

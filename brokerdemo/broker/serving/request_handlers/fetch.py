@@ -15,6 +15,10 @@ A follower that is out of sync may be throttled (`core/replication/throttle.py`)
 With `replica.selector.class`, a consumer that names its rack may also read from a follower, up to that follower's own
 high watermark (`brokerdemo/broker/replication/replica_selector.py`).
 
+Batches are verified when the response is sent. A partition whose next batch is damaged has no records until its log is
+repaired or another replica leads. If no live replica has that batch, the error is CORRUPT_MESSAGE. With `--like-kafka`,
+a consumer's batches are not verified.
+
 Kafka counterpart: KafkaApis.handleFetchRequest, ReplicaManager.readFromLog, DelayedFetch.
 """
 
@@ -34,14 +38,17 @@ from brokerdemo.broker.replication.replica_fetcher import MAX_WAIT_MS
 from brokerdemo.broker.replication.replica_selector import preferred_read_replica, serves_as_follower
 from brokerdemo.broker.serving.connection import PendingResponse, handles
 from brokerdemo.broker.serving.kafka_apis import KafkaApis
+from brokerdemo.broker.serving.repair_fetch import repair_response
 from brokerdemo.broker.settings.definitions import FETCH_MAX_BYTES
-from brokerdemo.broker.storage.segment import LogSlice
+from brokerdemo.broker.storage.log_file import LogSlice
+from brokerdemo.broker.storage.segment import DamagedLogError, SegmentSlice
 from brokerdemo.broker.timers import Timer, monotonic_ms
 from brokerdemo.common.events import partition_name
 from brokerdemo.common.internal_topics import INTERNAL_TOPICS
 from brokerdemo.kafka.api.fetch import (
     FETCH,
     READ_COMMITTED,
+    REPAIRING_REPLICA_ID,
     AbortedTransaction,
     EpochEndOffset,
     FetchableTopicResponse,
@@ -74,7 +81,11 @@ HINTED = (ErrorCode.NOT_LEADER_OR_FOLLOWER, ErrorCode.FENCED_LEADER_EPOCH)
 @handles(FETCH)
 def fetch(apis: KafkaApis, request: Request[FetchRequest], pending: PendingResponse) -> None:
     """Respond with records, immediately or as soon as `min_bytes` are available."""
-    _Fetch(apis, request, pending).run()
+    if request.body.replica.replica_id == REPAIRING_REPLICA_ID:
+        pending.connection.mark_as_broker()
+        pending.answer(repair_response(apis, request.body))
+    else:
+        _Fetch(apis, request, pending).run()
 
 
 def _message_set(log_slice: LogSlice, magic: int, offset: int, read: Callable[[int], LogSlice | None]) -> bytes:
@@ -110,6 +121,7 @@ class _Fetch:
         self._found_bytes = 0
         self._throttled_bytes = 0  # counted apart, so that they take no room from in-sync replicas
         self._throttled: list[tuple[PartitionData, Limits]] = []
+        self._unverified: list[tuple[Replica, PartitionData]] = []
         self._urgent = False  # respond without waiting, for example to report an error
         self._endpoints: dict[int, NodeEndpoint] = {}
         self._session: FetchSession | None = None  # only for a follower
@@ -185,7 +197,19 @@ class _Fetch:
             replica.consumers.discard(self)
         self._answer(response)
 
+    def _verify(self) -> None:
+        """End each partition's records before the first damaged batch. A fetch that waits reads them only once."""
+        for replica, data in self._unverified:
+            assert isinstance(data.records, SegmentSlice)
+            try:
+                data.records.verify()
+            except OSError as error:
+                data.error_code = replica.log.files.failure(error).code
+            if data.error_code or not data.records:
+                data.records = b""
+
     def _answer(self, response: FetchResponse) -> None:
+        self._verify()
         if self._throttled:
             self._pay_for_throttled()
         if self._session is not None:
@@ -273,6 +297,7 @@ class _Fetch:
         self._urgent = False
         self._up_to_date.clear()
         self._throttled.clear()
+        self._unverified.clear()
         topics = []
         for topic in self._body.topics if self._session is None else self._session.news():
             name = self._topic_name(topic)
@@ -324,6 +349,10 @@ class _Fetch:
             else:
                 self._read_records(replica, asked, data)
                 return data
+        except DamagedLogError as damage:
+            if not replica.partition.damage.is_unavailable(damage.offset):
+                return data
+            data.error_code = ErrorCode.CORRUPT_MESSAGE
         except KafkaError as failure:
             data.error_code = failure.code
         if self._follower >= 0 and parted is None:
@@ -393,13 +422,16 @@ class _Fetch:
         max_bytes = min(asked.partition_max_bytes, self._body.max_bytes - self._found_bytes)
         if self._magic is not None:
             max_bytes = min(max_bytes, CONVERTED_BYTES_MAX)
-        log_slice = log.read(asked.fetch_offset, max_bytes, end, at_least_one)
+        look_up = log.find if self._magic is None else log.read  # a conversion cannot wait for the verification
+        log_slice = look_up(asked.fetch_offset, max_bytes, end, at_least_one)
         if log_slice is None:
             if self._follower >= 0 and replica.partition.is_level(self._follower):
                 self._up_to_date.append(replica.key)
             return
         if self._magic is None:
             data.records = log_slice
+            if self._follower >= 0 or self._apis.metadata.takes_shortcuts:
+                self._unverified.append((replica, data))
         else:
             read = partial(log.read, max_bytes=max_bytes, up_to_offset=end, at_least_one=at_least_one)
             data.records = _message_set(log_slice, self._magic, asked.fetch_offset, read)

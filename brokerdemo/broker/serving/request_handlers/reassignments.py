@@ -152,6 +152,9 @@ async def elect_leaders(apis: KafkaApis, request: Request[ElectLeadersRequest], 
     else:
         asked = [(topic.topic, number) for topic in body.topic_partitions for number in topic.partitions]
     errors = {where: _rejection(apis, *where, body.election_type) for where in asked}
+    if body.election_type == UNCLEAN and body.topic_partitions is not None:
+        # Damaged records are given up only in partitions that the request names.
+        errors |= {where: None for where in asked if _has_unavailable_records(apis, where)}
     due = [where for where, error in errors.items() if error is None]
     if due:
         outcomes = await _elect(apis, due, body.timeout_ms / 1000, unclean=body.election_type == UNCLEAN)
@@ -166,6 +169,11 @@ async def elect_leaders(apis: KafkaApis, request: Request[ElectLeadersRequest], 
         topics.setdefault(topic, []).append(result)
     results = [ReplicaElectionResult(topic=topic, partition_result=outcomes) for topic, outcomes in topics.items()]
     pending.answer(ElectLeadersResponse(replica_election_results=results))
+
+
+def _has_unavailable_records(apis: KafkaApis, where: PartitionKey) -> bool:
+    partition = apis.metadata.partition(*where)
+    return partition is not None and partition.state is not None and partition.state.has_unavailable_records
 
 
 def _rejection(apis: KafkaApis, topic: str, number: int, election_type: int) -> KafkaError | None:
@@ -195,8 +203,11 @@ async def _elect(
     apis: KafkaApis, due: Collection[PartitionKey], timeout_s: float, *, unclean: bool
 ) -> dict[PartitionKey, KafkaError | None]:
     """Ask the controller, and wait for the new leaders. Return an error for each partition that has none yet."""
+    damaged = {where for where in due if unclean and _has_unavailable_records(apis, where)}
 
     def is_elected(where: PartitionKey) -> bool:
+        if where in damaged:
+            return not _has_unavailable_records(apis, where)
         partition = apis.metadata.partition(*where)
         if partition is None or partition.leader == partition.assignment.target[0]:
             return True

@@ -188,8 +188,9 @@ async def test_the_directory_of_another_broker_is_refused_and_unchanged(
     commit_record(tmp_path)
     directory.close()
     if not has_id:
-        properties = tmp_path / migrations.VERSION_FILE
-        properties.write_text(properties.read_text().replace("broker.id=5\n", ""))
+        cluster_id = migrations.stored_cluster_id(tmp_path)
+        (tmp_path / migrations.VERSION_FILE).write_text(f"version=1\ncluster.id={cluster_id}\n")
+        migrations.migrate(tmp_path)
     before = contents(tmp_path)
     with pytest.raises(ForeignDirectoryError, match="belongs to broker 5"):
         await start(cluster.zk, tmp_path, 6)
@@ -252,7 +253,7 @@ async def test_data_of_an_earlier_release_gets_the_id_that_its_clients_know(clus
     known_to_clients = await migrations.read_cluster_id(cluster.zk)
     commit_record(tmp_path)
     await start(cluster.zk, tmp_path)
-    assert (tmp_path / "meta.properties").read_text() == f"version=1\ncluster.id={known_to_clients}\nbroker.id=1\n"
+    assert (migrations.stored_cluster_id(tmp_path), migrations.stored_broker_id(tmp_path)) == (known_to_clients, 1)
     assert znodes.ClusterId.decode((await cluster.zk.get(znodes.CLUSTER_ID))[0]).id == known_to_clients
     simulate_power_cut(tmp_path)
     assert PartitionLog.open(tmp_path, "t", 0, TOPIC_ID, LogSettings()).log_end_offset == 1, "old records are synced"

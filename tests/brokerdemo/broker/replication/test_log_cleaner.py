@@ -51,7 +51,7 @@ async def test_committed_records_are_compacted_once(
 
 
 @pytest.mark.parametrize("harm", [damage_first_record, lose_first_segment])
-async def test_a_log_that_cannot_be_read_is_reported_and_others_go_on(
+async def test_a_damaged_log_is_left_for_its_repair_and_others_go_on(
     harm: Callable[[PartitionLog], None],
     tmp_path: Path,
     nursery: trio.Nursery,
@@ -66,7 +66,8 @@ async def test_a_log_that_cannot_be_read_is_reported_and_others_go_on(
     cleaner = LogCleaner({replica.where: replica for replica in (bad, good)}, channel)
     nursery.start_soon(cleaner.run)
     await trio.sleep(10)
-    assert said == [("compaction_failed", "bad"), ("log_compacted", "good")]
+    assert said == [("log_compacted", "good")]
+    assert [segment.base_offset for segment in bad.log.damaged_segments] == [0]
 
 
 async def test_a_topic_that_is_deleted_during_its_compaction_leaves_nothing_behind(

@@ -8,6 +8,7 @@ import trio
 
 from brokerdemo.broker.replication.log_cleaner import LogCleaner
 from brokerdemo.broker.replication.replica_manager import HIGH_WATERMARKS
+from brokerdemo.broker.storage.checksums import with_checksum
 from brokerdemo.broker.storage.log_directory import topic_id_text
 from brokerdemo.broker.storage.log_validator import LogSettings
 from brokerdemo.broker.storage.partition_log import PartitionLog
@@ -66,7 +67,7 @@ async def test_a_directory_of_another_topic_is_never_discarded(broker: Broker, t
 
 
 def write_checkpoint(directory: Path, line: str) -> None:
-    (directory / HIGH_WATERMARKS).write_text(f"0\n1\n{line}\n")
+    (directory / HIGH_WATERMARKS).write_bytes(with_checksum(f"0\n1\n{line}\n".encode()))
 
 
 @pytest.mark.parametrize(

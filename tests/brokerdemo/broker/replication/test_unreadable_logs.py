@@ -1,8 +1,11 @@
 """A broker that cannot read a log stops, so that another replica can lead."""
 
+import errno
+from unittest.mock import Mock
+
 from brokerdemo.broker import znodes
+from brokerdemo.broker.storage.log_file import LogSlice
 from brokerdemo.broker.storage.partition_log import PartitionLog
-from brokerdemo.broker.storage.segment import LogSlice
 from brokerdemo.broker.znodes import ReplicaAssignment, Topic
 from brokerdemo.common.errors import Code
 from brokerdemo.common.internal_topics import TRANSACTIONS_TOPIC
@@ -23,7 +26,7 @@ async def test_a_leader_whose_log_cannot_be_opened_is_replaced(cluster: Cluster,
     assert "t-0" in capsys.readouterr().err
 
 
-async def test_a_coordinator_whose_log_is_corrupt_stops(cluster: Cluster, monkeypatch) -> None:
+async def test_a_coordinator_whose_disk_fails_to_read_stops(cluster: Cluster, monkeypatch) -> None:
     open_log = PartitionLog.open
 
     def open_with_a_record(*arguments):
@@ -32,7 +35,7 @@ async def test_a_coordinator_whose_log_is_corrupt_stops(cluster: Cluster, monkey
         return log
 
     monkeypatch.setattr(PartitionLog, "open", open_with_a_record)
-    monkeypatch.setattr(LogSlice, "read_bytes", lambda self: bytes(self.length))
+    monkeypatch.setattr(LogSlice, "read_bytes", Mock(side_effect=OSError(errno.EIO, "Input/output error")))
     await cluster.up(1)
     await cluster.topic(TRANSACTIONS_TOPIC, (1,))
-    assert "cannot be read" in (await cluster.events.first(event="disk_failed"))["reason"]
+    assert "Input/output error" in (await cluster.events.first(event="disk_failed"))["reason"]

@@ -14,7 +14,7 @@ import trio
 
 from brokerdemo.broker.serving.connection import Connection
 from brokerdemo.broker.serving.listener import HANDLERS, SERVED
-from brokerdemo.broker.storage.segment import LogFile, LogSlice
+from brokerdemo.broker.storage.log_file import LogFile, LogSlice
 from brokerdemo.kafka.api import API_VERSIONS, Api
 from brokerdemo.kafka.api.fetch import FETCH
 from brokerdemo.kafka.schema import RecordsOrSlice

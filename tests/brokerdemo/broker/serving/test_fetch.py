@@ -7,6 +7,7 @@ from typing import Any, cast
 
 import pytest
 import trio
+from crc32c import crc32c
 from trio.testing import wait_all_tasks_blocked
 
 from brokerdemo.broker.config.live_settings import LiveSettings
@@ -194,6 +195,7 @@ async def test_an_old_consumer_gets_no_bytes_of_a_batch_that_cannot_be_converted
     segment = tmp_path / "t-0" / f"{0:020}.log"
     damaged = bytearray(segment.read_bytes())
     damaged[22] |= 1  # the batch claims to be compressed with gzip
+    damaged[17:21] = crc32c(damaged[21:]).to_bytes(4)  # as if its producer had sent it so
     segment.write_bytes(damaged)
     asked = FetchTopic(topic="t", partitions=[FetchPartition(partition=0, fetch_offset=0, partition_max_bytes=9999)])
     request = FetchRequest(max_wait_ms=0, min_bytes=1, topics=[asked])

@@ -7,8 +7,9 @@ from unittest.mock import patch
 
 import pytest
 
+from brokerdemo.broker.storage.log_file import LogFile
 from brokerdemo.broker.storage.producer_snapshots import StoredProducers
-from brokerdemo.broker.storage.segment import LogFile, Segment
+from brokerdemo.broker.storage.segment import Segment
 from brokerdemo.kafka.errors import KafkaError
 from brokerdemo.kafka.record_batch import Record, build
 from tests.brokerdemo.broker.storage.log_operations import (

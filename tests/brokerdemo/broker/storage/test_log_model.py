@@ -3,7 +3,6 @@
 The second test adds replication, compaction, power cuts, and crashes between any two file operations.
 """
 
-import os
 import sys
 import tempfile
 from dataclasses import dataclass, replace
@@ -15,9 +14,9 @@ import pytest
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
+from brokerdemo.broker.storage.log_file import LogSlice
 from brokerdemo.broker.storage.log_validator import LogSettings
 from brokerdemo.broker.storage.partition_log import PartitionLog
-from brokerdemo.broker.storage.segment import LogSlice
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.record_batch import BatchHeader, Record, TxnMarker, batches, build, build_marker, read_header
 from tests.brokerdemo.broker.storage.replicated_log import History, simulated_disks
@@ -224,16 +223,15 @@ class LogMachine(RuleBasedStateMachine):
 
     @rule(data=st.data())
     def tear(self, data: Any) -> None:
-        """Simulate a kill that leaves the last segment truncated at an arbitrary byte."""
+        """Simulate a kill that leaves an arbitrary part of the next batch in the last segment."""
         last = max(Path(self.log.directory).glob("*.log"), default=None)
         if last is not None:
-            os.truncate(last, data.draw(st.integers(0, last.stat().st_size)))
-            end = int(last.stem)
-            for header, _ in batches(last.read_bytes()):
-                end = header.last_offset + 1
+            batch = build([Record(b"v" * 100)], base_offset=self.end, leader_epoch=self.epoch)
+            torn = batch[: data.draw(st.integers(0, len(batch) - 1))]
+            with last.open("ab") as file:
+                file.write(torn)
             self.open()
-            if end < self.end:
-                self.cut(sum(batch.end <= end for batch in self.batches))
+            assert self.log.cut_bytes == len(torn)
 
     # --- invariants
 

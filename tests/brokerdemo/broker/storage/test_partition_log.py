@@ -415,8 +415,8 @@ def test_the_checkpoints_of_deleted_segment_files_do_not_apply_to_new_records(op
     log.note_cleaned(2)
     log.close()
     (notes := Path(log.directory, "my.index")).touch()
-    for segment in Path(log.directory).glob("*.log"):
-        segment.unlink()
+    for path in (*Path(log.directory).glob("*.log"), Path(log.files.summary_path)):
+        path.unlink()
     log = open_log()
     for _ in range(4):
         append(log)

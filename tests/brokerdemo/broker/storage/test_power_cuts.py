@@ -79,9 +79,11 @@ def test_the_simulated_cut_tears_the_first_unsynced_batch(open_log: Open) -> Non
             log.finish_flush(log.begin_flush())
     log.close()
     discard_unsynced(Path(log.directory))
+    torn_bytes = sum(path.stat().st_size for path in Path(log.directory).glob("*.log"))
+    repair_log(Path(log.directory))
     log = open_log()
     assert (values(log), log.flushed_offset) == ([b"0", b"1", b"2"], 3)
-    assert log.cut_bytes > 0
+    assert log.size_bytes < torn_bytes
 
 
 def test_a_sync_does_not_count_for_records_that_replaced_its_own(open_log: Open) -> None:
@@ -110,7 +112,7 @@ def test_the_gaps_of_compaction_are_no_damage(open_log: Open) -> None:
     log.close()
     os.unlink(log.files.clean_path)  # series 0.2 did not sync its name
     repair_log(Path(log.directory))
-    assert values(open_log()) == compacted
+    assert values(open_log(compact=True)) == compacted
 
 
 def test_a_log_is_durably_marked_as_compacted_before_the_first_record_is_removed(open_log: Open) -> None:

@@ -20,6 +20,7 @@ from brokerdemo.broker.core.controller.model import (
     Plan,
     TopicView,
 )
+from brokerdemo.broker.core.replication.damage import OwnDamage
 from brokerdemo.broker.metadata.controller_context import translate
 from brokerdemo.broker.znode_value import ZnodeValueError
 from brokerdemo.broker.znodes import (
@@ -95,7 +96,10 @@ class ModelTree(SimulatedZooKeeper):
                     new = replace(state, isr=isr, broker_epochs=epochs)
                     self.put(znodes.state_path(name, partition), new.encode())
                     joined = True
-                elif state.leader in self.workers and (new := with_ready_successor(state, self._running)) != state:
+                elif (
+                    state.leader in self.workers
+                    and (new := reported(state, partitions[partition], self._running)) != state
+                ):
                     self.put(znodes.state_path(name, partition), new.encode())
                     joined = True
         return joined
@@ -161,6 +165,14 @@ def with_ready_successor(state: PartitionState, running: Container[int]) -> Part
         return state
     ready = next((b for b in state.handover.successors if b in running), None)
     return replace(state, handover=replace(state.handover, ready=ready))
+
+
+def reported(state: PartitionState, assignment: ReplicaAssignment, running: Container[int]) -> PartitionState:
+    """Return the state after the `running` replicas have written what they have to. No log is damaged."""
+    for broker in assignment.replicas:
+        if broker in running:
+            state = OwnDamage(broker, checked_under=assignment).report(state, assignment) or state
+    return with_ready_successor(state, running)
 
 
 def run_until_idle(

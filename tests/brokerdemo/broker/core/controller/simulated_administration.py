@@ -32,7 +32,7 @@ from brokerdemo.kafka.api.reassignments import ReassignablePartition, Reassignab
 from brokerdemo.kafka.api.topics import CreatePartitionsTopic
 
 from .controller_loops import SESSION_TIMEOUT_S, Cluster
-from .model_tree import with_ready_successor
+from .model_tree import reported
 from .simulated_zookeeper import Operation, SimulatedZooKeeper
 
 DRAIN_WITHIN_S = 90
@@ -154,7 +154,7 @@ class AdministeredCluster(Cluster):
                         continue
                     joining = {b: live[b] for b in assignment.target if b in self.running and b not in state.isr}
                     new = replace(state, isr=(*state.isr, *joining), broker_epochs=state.broker_epochs | joining)
-                    new = with_ready_successor(new, self.running)
+                    new = reported(new, assignment, self.running)
                     if new != state and state.broker_epochs[state.leader] == live[state.leader]:
                         state = new
                         version = self.server.apply(0, [coordination.Set(path, state.encode())])[0].version

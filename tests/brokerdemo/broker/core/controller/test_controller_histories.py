@@ -44,7 +44,7 @@ class Histories(RuleBasedStateMachine):
         for partition, state in after.items():
             if partition in before and state != before[partition]:
                 old = before[partition]
-                if replace(state, handover=old.handover) == old:
+                if replace(state, handover=old.handover, checked=old.checked) == old:
                     continue
                 assert state.leader_epoch == old.leader_epoch + 1, "each other transition increments the leader epoch"
                 if state.leader != old.leader and old.leader in self.tree.workers:

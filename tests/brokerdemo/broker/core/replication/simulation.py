@@ -192,7 +192,9 @@ class Simulation:
         due, partition.acknowledgements = partition.acknowledgements, []
         for acknowledge, error in due:
             acknowledge(error)
+        partition.damage.checked_under = partition.assignment  # no log is damaged here
         change = partition.isr_change(self.now_ms) or partition.log_end_report(node.log.epochs)
+        change = change or partition.damage_report()
         if change is not None:
             self.log.append(f"{node.broker_id} asks for ISR {change.state.isr} on version {change.version}")
             self.messages.append(("isr", node.broker_id, (partition, change, node.assignment_version)))

@@ -55,7 +55,7 @@ def test_writes_are_held_from_the_first_fetch_of_the_successor_until_the_electio
     assert leader.accepted_acks == {ACKS_ALL}
     leader.partition.appended(13, ACKS_ALL)
     change = leader.fetched(2, 12, 2)
-    assert change == IsrChange(replace(LED_BY_1, handover=Handover((2,), ready=2)), 1, only_reports_successor=True)
+    assert change == IsrChange(replace(LED_BY_1, handover=Handover((2,), ready=2)), 1, keeps_isr=True)
     assert leader.at(5000) is None
     assert leader.accepted_acks == {ACKS_ALL}, "the write is in flight"
     leader.partition.isr_written(change)

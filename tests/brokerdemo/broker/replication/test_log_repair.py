@@ -1,0 +1,351 @@
+"""A log with any damaged file serves nothing wrong, keeps its offsets, and is repaired from other replicas."""
+
+import os
+import random
+import shutil
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from brokerdemo.broker.core.replication.partition import Partition, ReplicationSettings
+from brokerdemo.broker.metadata.metadata_cache import MetadataCache
+from brokerdemo.broker.replication.log_cleaner import Cleaner
+from brokerdemo.broker.replication.log_repair import LogRepair, TryAgain
+from brokerdemo.broker.replication.replica import Replica
+from brokerdemo.broker.serving.repair_fetch import repair_response
+from brokerdemo.broker.storage.log_file import LogSlice
+from brokerdemo.broker.storage.log_validator import LogSettings
+from brokerdemo.broker.storage.partition_log import PartitionLog
+from brokerdemo.broker.storage.power_cuts import repair_log
+from brokerdemo.broker.storage.segment import DamagedLogError, Segment, finish
+from brokerdemo.broker.znodes import ReplicaAssignment
+from brokerdemo.kafka.record_batch import HEADER_BYTES, Record, TxnMarker, batches, build, read_header, records
+from tests.brokerdemo.broker.storage.file_damage import DAMAGES
+
+from .local_replica import sync_without_thread  # noqa: F401
+
+TOPIC_ID = b"x" * 16
+PLAIN = LogSettings(segment_bytes=2500, retention_ms=1000)
+COMPACTED = replace(PLAIN, compact=True, delete_retention_ms=0)
+NOW_MS = 10_000
+
+
+@pytest.fixture(autouse=True)
+def small_logs_without_syncs(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("brokerdemo.broker.storage.segment.INDEX_INTERVAL_BYTES", 300)
+    monkeypatch.setattr("brokerdemo.broker.storage.partition_log._UNSAVED_BATCHES_MAX", 7)
+    monkeypatch.setattr("os.fsync", lambda _: None)
+
+
+class Node:
+    """One broker's replica of t/0."""
+
+    def __init__(self, directory: Path, settings: LogSettings = PLAIN) -> None:
+        self.directory, self.settings = directory, settings
+        self.open()
+
+    def open(self) -> None:
+        self.log = PartitionLog.open(self.directory, "t", 0, TOPIC_ID, self.settings)
+
+    def copy(self, name: str) -> Node:
+        shutil.rmtree(self.directory.with_name(name), ignore_errors=True)
+        return Node(shutil.copytree(self.directory, self.directory.with_name(name)), self.settings)
+
+    @property
+    def files(self) -> list[Path]:
+        return sorted(path for path in Path(self.log.directory).iterdir() if path.stat().st_size)
+
+    @property
+    def replica(self) -> Replica:
+        end = self.log.log_end_offset
+        partition = Partition(0, ReplicationSettings(1, 1000), end, end, assignment=ReplicaAssignment((0, 1, 2)))
+        return Replica("t", TOPIC_ID, 0, partition, self.log)
+
+    def respond(self, request):
+        apis = SimpleNamespace(
+            live=SimpleNamespace(present=SimpleNamespace(get=lambda _: 700)),
+            metadata=SimpleNamespace(names={TOPIC_ID: "t"}),
+            replica_manager=SimpleNamespace(replicas={("t", 0): self.replica}),
+        )
+        response = repair_response(apis, request)
+        data = response.responses[0].partitions[0]
+        data.records = data.records.read_bytes() if isinstance(data.records, LogSlice) else b""
+        finish(self.log.inspect())
+        return response
+
+    def check(self) -> list[range]:
+        finish(self.log.verify())
+        finish(self.log.inspect())
+        return self.log.missing_offsets
+
+    async def repair(self, *peers: Node, gives_up: list[range] | None = None) -> list[range]:
+        async def ask(broker: int, request):
+            return peers[broker - 1].respond(request)
+
+        metadata = MetadataCache()
+        metadata.brokers = dict.fromkeys(range(len(peers) + 1))
+        manager = SimpleNamespace(broker_id=0, metadata=metadata)
+        for _ in range(5):
+            self.check()
+            with suppress(TryAgain):
+                return await LogRepair(manager, self.replica, ask).run(gives_up=gives_up or [])
+        raise AssertionError("the repair does not end")
+
+    def stored(self) -> dict[int, bytes]:
+        """Return the batches that a reader gets, by offset. The reader skips an offset that is damaged."""
+        found, offset = {}, self.log.log_start_offset
+        while offset < self.log.log_end_offset:
+            try:
+                part = self.log.read(offset, 600, self.log.log_end_offset)
+            except DamagedLogError as damage:
+                finish(self.log.inspect())
+                offset = self.log.hole_end(damage.offset) or offset
+                continue
+            for header, batch in batches(part.read_bytes()):
+                found[header.base_offset], offset = bytes(batch), header.last_offset + 1
+        return found
+
+    def state(self) -> tuple:
+        """Return all that a client or another replica can learn from the log."""
+        log, end = self.log, self.log.log_end_offset
+        by_time = [log.offset_for_timestamp(NOW_MS + later_ms, end) for later_ms in range(0, 130, 9)]
+        stored, transactions = self.stored(), log.aborted_transactions(log.log_start_offset, end)
+        in_transaction = [offset for offset, batch in stored.items() if read_header(batch).producer_id == 2]
+        aborted = [at for at in in_transaction if any(first <= at < last for _, first, last, _ in transactions)]
+        sequence = log.producers.last_sequence(1, 0)
+        offsets = log.log_start_offset, log.last_stable_offset(end), end
+        return offsets, stored, log.leader_epochs.entries, aborted, sequence, by_time, log.latest_timestamp(end)
+
+    def damage(self, offset: int) -> None:
+        """Flip a bit in the records of the batch at `offset`."""
+        part = self.log.find(offset, 1, self.log.log_end_offset)
+        with open(part.segment.path, "r+b") as file:
+            file.seek(part.position + HEADER_BYTES + 5)
+            file.write(b"\xff")
+
+
+def filled(directory: Path, settings: LogSettings = PLAIN) -> Node:
+    """Return a log with several segments and epochs, aborted transactions, deleted records and unsaved batches."""
+    node = Node(directory / "original", settings)
+    log = node.log
+    for number in range(120):
+        epoch, value = number // 25, None if number % 17 == 0 else b"%d" % number * 9
+        made = [Record(value, b"key %d" % (number if number % 3 else number % 9), NOW_MS + number)] * 2
+        if number % 10 == 3:
+            log.append_as_coordinator(
+                memoryview(build(made, producer_id=2, producer_epoch=0, is_transactional=True)), epoch
+            )
+        elif number % 10 == 6:
+            log.append_marker(2, 0, TxnMarker(number % 20 == 16, 0), NOW_MS + number, epoch)
+        else:
+            sequence = max(-1, log.producers.last_sequence(1, 0)) + 1
+            log.append_as_leader(
+                memoryview(build(made, producer_id=1, producer_epoch=0, base_sequence=sequence)), epoch
+            )
+    log.delete_records(41)
+    log.finish_flush(log.begin_flush())
+    if settings.compact:
+        compact(log)
+    return node
+
+
+def compact(log: PartitionLog) -> None:
+    for _ in Cleaner(log, log.log_end_offset, NOW_MS).run():
+        pass
+
+
+def one_of_each_kind(files: list[Path], rng: random.Random) -> list[Path]:
+    """Return the first and the last segment, and a random file of each kind."""
+    segments = [path for path in files if path.suffix == ".log"]
+    by_kind = {path.suffix or path.name: path for path in rng.sample(files, len(files))}
+    return [segments[0], segments[-1], *by_kind.values()]
+
+
+def values(node: Node) -> dict[bytes, bytes]:
+    latest = {record.key: record.value for batch in node.stored().values() for record in records(batch)}
+    return {key: value for key, value in latest.items() if value is not None and key.startswith(b"key")}
+
+
+@pytest.mark.parametrize("settings", [PLAIN, COMPACTED], ids=["plain", "compacted"])
+@pytest.mark.parametrize("when", ["running", "killed", "closed"])
+@pytest.mark.parametrize("damage", DAMAGES)
+async def test_any_damaged_file_is_repaired_and_does_no_harm(damage, when, settings, tmp_path: Path) -> None:
+    original, rng = filled(tmp_path, settings), random.Random(f"{damage.__name__} {when}")
+    if when == "closed":
+        original.log.close()
+    whole = original.copy("whole")
+    expected = whole.state()
+    for path in one_of_each_kind(original.files, rng):
+        node = original.copy("damaged")
+        damage(Path(node.log.directory, path.name), rng)
+        if when != "running":
+            node.open()
+        with suppress(DamagedLogError):
+            assert node.log.delete_old_segments(NOW_MS + 500, node.log.log_end_offset) == 0, path.name
+        assert node.stored().items() <= expected[1].items(), path.name
+        assert (node.log.log_start_offset, node.log.log_end_offset) == expected[0][::2], path.name
+        assert await node.repair(whole) == []
+        assert node.state() == expected, path.name
+        node.open()
+        assert (node.check(), node.log.facts.rebuilt, node.state()) == ([], [], expected), path.name
+
+
+@pytest.mark.parametrize("settings", [PLAIN, COMPACTED], ids=["plain", "compacted"])
+def test_no_flipped_bit_of_a_header_is_served(settings: LogSettings, tmp_path: Path) -> None:
+    """The CRC covers neither the offset, the length nor the leader epoch."""
+    original = filled(tmp_path, settings)
+    expected = original.stored()
+    part = original.log.find(90, 1, 200)
+    intact = Path(part.segment.path).read_bytes()
+    for bit in range(8 * 21):
+        damaged = bytearray(intact)
+        damaged[part.position + bit // 8] ^= 1 << bit % 8
+        Path(part.segment.path).write_bytes(damaged)
+        original.open()
+        stored = original.stored()
+        assert stored.items() < expected.items()
+        assert len(stored) == len(expected) - 1, "the batches around it stay readable"
+
+
+@pytest.mark.parametrize("settings", [PLAIN, COMPACTED], ids=["plain", "compacted"])
+@pytest.mark.parametrize("deleted", [slice(0, 1), slice(1, 3), slice(-1, None), slice(None)])
+async def test_segments_that_are_deleted_with_all_their_files_are_copied_again(deleted, settings, tmp_path) -> None:
+    whole = filled(tmp_path, settings)
+    node = whole.copy("damaged")
+    stems = [path.stem for path in node.files if path.suffix == ".log"][deleted]
+    for path in node.files:
+        if path.stem in stems:
+            path.unlink()
+    node.open()
+    assert node.check()
+    assert await node.repair(whole) == []
+    node.open()
+    assert node.state() == whole.state()
+
+
+def test_a_cut_in_the_first_records_of_a_compacted_log_is_no_gap(tmp_path: Path) -> None:
+    node = Node(tmp_path, COMPACTED)
+    for _ in range(3):
+        node.log.append_as_leader(memoryview(build([Record(b"value", b"key")])), 0)
+    os.truncate(node.files[0], node.log.size_bytes // 3)
+    node.open()
+    assert node.check() == [range(1, 3)]
+
+
+async def test_a_directory_that_is_deleted_under_an_open_log_is_written_again(tmp_path: Path) -> None:
+    whole = filled(tmp_path)
+    node = whole.copy("damaged")
+    shutil.rmtree(node.log.directory)
+    for each in (node, whole):
+        each.log.append_as_leader(memoryview(build([Record(b"later")])), 4)
+    assert await node.repair(whole) == []
+    node.open()
+    assert node.state() == whole.state()
+
+
+async def test_replicas_that_are_all_damaged_in_different_places_repair_each_other(tmp_path: Path) -> None:
+    whole = filled(tmp_path)
+    first, second = whole.copy("first"), whole.copy("second")
+    first.damage(100)
+    second.damage(102)
+    assert await first.repair(second) == await second.repair(first) == []
+    assert first.state() == second.state() == whole.state()
+
+
+@pytest.mark.parametrize("offset", [100, 227], ids=["middle", "end"])
+async def test_records_that_no_replica_has_stay_on_disk_until_they_are_given_up(offset: int, tmp_path: Path) -> None:
+    node = filled(tmp_path)
+    expected = node.stored()
+    base = max(each for each in expected if each <= offset)
+    node.damage(offset)
+    peer = node.copy("peer")
+    segments = {path: path.read_bytes() for path in node.files if path.suffix == ".log"}
+    (lost,) = await node.repair(peer)
+    assert lost.start == base
+    node.open()
+    assert node.check() == [lost]
+    assert node.log.delete_old_segments(2 * NOW_MS, 228) == 0
+    assert {path: path.read_bytes() for path in segments} == segments
+    del expected[base]
+    assert node.stored() == expected
+
+    assert await node.repair(peer, gives_up=[lost]) == []
+    assert await peer.repair(node) == []
+    for each in (node, peer):
+        each.open()
+        stored = each.stored()
+        assert list(records(stored.pop(lost[-1]))) == []
+        assert (each.check(), stored) == ([], expected)
+
+
+async def test_the_batches_of_another_history_are_not_copied(tmp_path: Path) -> None:
+    node = filled(tmp_path)
+    diverged = node.copy("diverged")
+    diverged.log.truncate_to(200)
+    for _ in range(40):
+        diverged.log.append_as_leader(memoryview(build([Record(b"other")])), 9)
+    node.damage(210)
+    assert await node.repair(diverged) == node.log.missing_offsets != []
+
+
+async def test_a_repair_from_a_log_that_is_compacted_further_brings_back_no_deleted_key(tmp_path: Path) -> None:
+    node = Node(tmp_path / "node", replace(COMPACTED, segment_bytes=100))
+    for key, value in [(b"key", b"old"), (b"key 2", b"v"), (b"key", None), (b"key 3", b"v"), (b"key 4", b"v")]:
+        node.log.append_as_leader(memoryview(build([Record(value, key)])), 0)
+    peer = node.copy("peer")
+    for _ in range(2):
+        compact(peer.log)
+    node.damage(2)
+    assert await node.repair(peer) == []
+    assert values(node).keys() == {b"key 2", b"key 3", b"key 4"}
+
+
+async def test_offsets_that_another_replica_has_deleted_need_no_copy(tmp_path: Path) -> None:
+    node = filled(tmp_path)
+    peer = node.copy("peer")
+    peer.log.delete_records(110)
+    node.damage(100)
+    assert await node.repair(peer) == []
+    assert (node.check(), node.log.damaged_segments, node.stored()) == ([], [], peer.stored())
+
+
+@pytest.mark.parametrize("offset", [96, 100, 104])
+async def test_a_truncation_near_a_hole_ends_the_log_where_the_leader_says(offset: int, tmp_path: Path) -> None:
+    whole = filled(tmp_path)
+    node = whole.copy("damaged")
+    node.damage(99)
+    node.check()
+    for each in (node, whole):
+        each.log.truncate_to(offset + 1)
+    assert await node.repair(whole) == []
+    node.open()
+    assert node.state() == whole.state()
+
+
+async def test_a_power_cut_removes_no_synced_record_after_a_damaged_one(tmp_path: Path) -> None:
+    whole = filled(tmp_path)
+    node = whole.copy("damaged")
+    node.damage(220)
+    repair_log(Path(node.log.directory))
+    node.open()
+    assert len(node.stored()) == len(whole.stored()) - 1
+    assert await node.repair(whole) == []
+    assert node.state() == whole.state()
+
+
+def test_an_intact_log_is_opened_without_reading_its_inactive_segments(tmp_path: Path, monkeypatch) -> None:
+    node, opened = filled(tmp_path), set()
+    node.log.close()
+
+    def scan(segment: Segment, *_: object) -> Iterator[None]:
+        opened.add(segment.base_offset)
+        return iter(())
+
+    for name in ("_batches_from", "_scan"):
+        monkeypatch.setattr(Segment, name, scan)
+    node.open()
+    assert opened == set()
