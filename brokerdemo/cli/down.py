@@ -114,10 +114,13 @@ def stop_cluster(name: str, on_step: Callable[[dict[str, Any]], None] | None = N
     With `force`, an unresponsive supervisor is killed. Its child processes exit with it, and their data is kept.
     """
     began, place = time.monotonic(), state_dir.layout(name)
-    if how.get("keep_data") and not state_dir.data_elsewhere(place):
-        # Mark the data first, so that neither a concurrent stop nor a crash during this one discards it.
-        with suppress(OSError):  # on a full disk, the request alone keeps the data
-            place.keep_mark.touch()
+    if not state_dir.data_elsewhere(place):
+        if how.get("keep_data"):
+            # Mark the data first, so that neither a concurrent stop nor a crash during this one discards it.
+            with suppress(OSError):  # on a full disk, the request alone keeps the data
+                place.keep_mark.touch()
+        if place.keep_mark.exists():
+            how["keep_data"] = True  # a running supervisor of d5f138fa ignores the mark, and would delete the data
     try:
         result = ControlClient.of(state_dir.select_of_any_release(name)).call(verbs.down(**how), on_step)
     except ClusterError as error:
