@@ -5,7 +5,7 @@ from contextlib import closing
 from confluent_kafka import Producer
 
 from brokerdemo.kafka.client.client_config import parse_bootstrap
-from brokerdemo.testing.harness.observation.topic_reader import committed_records
+from tests.kafka_clients.committed import committed_records
 from tests.kafka_clients.group_member import GroupMember
 
 PATIENCE_S = 60

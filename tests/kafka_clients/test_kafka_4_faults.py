@@ -8,7 +8,7 @@ from confluent_kafka import Consumer, KafkaError, KafkaException
 
 from brokerdemo.kafka.api.group_offsets import OFFSET_FETCH, OffsetFetchRequest, OffsetFetchRequestGroup
 from brokerdemo.scenario import NotStruck
-from brokerdemo.testing.harness.observation.topic_reader import committed_offsets
+from tests.kafka_clients.committed import committed_offsets
 from tests.simulation.clients.client import error_of
 
 from .confluent_clients import PATIENCE_S, addresses, consumer, producer, send, stored

@@ -22,7 +22,7 @@ from brokerdemo.kafka.client_connection import ClientConnection
 from brokerdemo.kafka.request_faults import Point, Rule
 from brokerdemo.scenario import NotStruck
 from brokerdemo.testing.harness.control.selected_request import RequestFault
-from brokerdemo.testing.harness.observation.topic_reader import committed_offsets
+from tests.kafka_clients.committed import committed_offsets
 from tests.kafka_clients.confluent_clients import PATIENCE_S, addresses, consumer, producer, send, stored
 from tests.kafka_clients.group_member import GroupMember
 from tests.kafka_clients.transient_errors import ask_admin

@@ -1,4 +1,4 @@
-"""Reads the committed records of a topic and the committed offsets of a group from a running cluster.
+"""Reads the committed records of a topic from a running cluster.
 
 These functions retry indefinitely during faults, so the caller must set a deadline.
 """
@@ -8,15 +8,11 @@ from contextlib import asynccontextmanager, suppress
 
 import trio
 
-from brokerdemo.common.topic_partition import PartitionKey
-from brokerdemo.kafka.client.admin import AdminClient
 from brokerdemo.kafka.client.connection import PLAIN_PORT, Address, ConnectionEnded, Connections
 from brokerdemo.kafka.client.consumer import Begin, Consumer, Place
 from brokerdemo.kafka.client.event_loops import fetch_all
 from brokerdemo.kafka.client.security_settings import Login
-from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.record_batch import Record
-from brokerdemo.testing.judge.matching import TopicRecord
 from brokerdemo.testing.judge.records import OWN_CLIENT_ID
 
 RETRY_S = 0.05
@@ -42,11 +38,6 @@ async def partition_count(connections: Connections, topic: str) -> int:
         await trio.sleep(RETRY_S)
 
 
-async def committed_records(bootstrap: Iterable[Address], topic: str) -> list[TopicRecord]:
-    """Return the records that a `read_committed` consumer gets now, ordered by partition and offset."""
-    return sorted(TopicRecord.of(topic, partition, record) for partition, record in await read_all(bootstrap, topic))
-
-
 async def read_all(bootstrap: Iterable[Address], topic: str) -> list[tuple[int, Record]]:
     """Return each committed record of a topic, with the number of its partition."""
     records: list[tuple[int, Record]] = []
@@ -54,15 +45,3 @@ async def read_all(bootstrap: Iterable[Address], topic: str) -> list[tuple[int, 
         begins = dict.fromkeys(range(await partition_count(connections, topic)), Begin(Place.START))
         await fetch_all(Consumer(topic, begins, to_end=True), connections, lambda _, fetched: records.extend(fetched))
     return records
-
-
-async def committed_offsets(bootstrap: Iterable[Address], group: str) -> dict[PartitionKey, int]:
-    """Return the offsets that a group has committed, or an empty dict if the group does not exist."""
-    offsets: dict[PartitionKey, int] = {}
-    async with connected(bootstrap) as (connections, _):
-        try:
-            offsets = (await AdminClient(connections).group(group)).offsets
-        except KafkaError as error:
-            if error.code != ErrorCode.GROUP_ID_NOT_FOUND:
-                raise
-    return offsets

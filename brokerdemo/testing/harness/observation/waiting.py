@@ -25,10 +25,10 @@ from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.observe.timeline import timeline_of
 from brokerdemo.testing.harness.observation.view import View
 
-Event = Mapping[str, Any]
+type Event = Mapping[str, Any]
 """An event as tests see it. It is loosely typed, because tests select events by name and may emit their own."""
-Condition = Callable[[View], object] | Callable[[], object]
-Look = Callable[[], Awaitable[list[str]]]
+type Condition = Callable[[View], object] | Callable[[], object]
+type Look = Callable[[], Awaitable[list[str]]]
 """Returns the conditions that are not met yet."""
 
 LATEST_WITHIN_S = 2.0

@@ -21,7 +21,7 @@ _SYSTEM_FILE = re.compile(
 _JSON_OBJECT_START = re.compile(rb"\s*\{(?!n\})")
 _JSON_VALUE_START = re.compile(r"[^\s,]")
 
-Template = tuple[bytes | None, bytes]
+type Template = tuple[bytes | None, bytes]
 """The key and the value of a record."""
 
 

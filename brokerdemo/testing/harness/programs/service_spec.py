@@ -19,7 +19,7 @@ OUTPUT_PARTITIONS = 1
 DELIVERED = "input"
 """The topic name of the inputs that the user's feed delivers in the place of our producer."""
 
-Texts = str | Iterable[str]
+type Texts = str | Iterable[str]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

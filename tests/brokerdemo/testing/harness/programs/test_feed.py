@@ -5,8 +5,8 @@ import pytest
 from brokerdemo.common.errors import ClusterError
 from brokerdemo.kafka.client import admin
 from brokerdemo.kafka.client.client_config import parse_bootstrap
-from brokerdemo.testing.harness.observation.topic_reader import committed_offsets, committed_records
 from brokerdemo.testing.harness.programs.feed import Feed
+from tests.kafka_clients.committed import committed_offsets, committed_records
 
 
 @pytest.mark.brokers(n=1, topics={})
