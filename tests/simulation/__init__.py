@@ -54,7 +54,7 @@ first two of these phases up to three times:
 Each topic draws its own retention, compaction and flush settings. `checks/committed_log.py` keeps every record that was
 ever committed, and `checks/` compares replicas and responses with it throughout. For example, every member of a stored
 ISR must have every committed record, and a record may be missing only if retention, DeleteRecords or compaction allows
-it.
+it. A planned change of leader must also keep the records that were written with acks=1.
 
 The disk (`system/disk.py`) keeps only the promises of POSIX: a power cut can undo any write, rename or deletion that
 was not synced, and a kill can land between any two file operations. If the faults destroy the last in-sync copy of some

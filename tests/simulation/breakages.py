@@ -203,6 +203,12 @@ BREAKAGES = {
     "gives-throttled-partitions-one-turn": Breakage(
         "brokerdemo.broker.core.replication.throttle", {"now_s + leader_wait_s, False": "now_s + leader_wait_s, True"}
     ),
+    "elects-without-handover": Breakage(
+        "brokerdemo.broker.core.controller.elections", {"if successors and not waits_for_handover:": "if successors:"}
+    ),
+    "appends-after-naming-successor": Breakage(
+        "brokerdemo.broker.core.replication.partition", {"is not None or is_reporting or": "is not None or"}
+    ),
     "fails-heartbeats-while-loading": Breakage(
         "brokerdemo.broker.serving.request_handlers.group_membership",
         {"ErrorCode.NONE if is_loading else error": "error"},
@@ -218,6 +224,7 @@ FOUND_BY_TEST = {
     "retries-failed-truncation": ("tests/brokerdemo/broker/storage/test_partition_log.py", "failed_truncation"),
     "keeps-deleted-logs-in-checkpoint": ("tests/brokerdemo/broker/replication/test_stray_logs.py", "at_once"),
     "opens-logs-before-settings": ("tests/brokerdemo/broker/config/test_settings.py", "no_default_retention"),
+    "appends-after-naming-successor": ("tests/brokerdemo/broker/core/replication/test_handover.py", "without_a_reply"),
     "elects-before-settings": ("tests/brokerdemo/broker/config/test_settings.py", "no_unclean_election"),
 }
 """The breakages that few histories of a cluster reach, each with the file and a keyword of the test that finds it."""

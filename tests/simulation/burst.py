@@ -20,6 +20,7 @@ WEIGHTS = {
     "churn_behind_slow_link": 2,
     "crash_between_file_operations": 4,
     "cut_power_to_all": 3,
+    "move_leader_under_load": 3,
     "recreate_topic_during_pause": 3,
 }
 """These actions are chosen more often than the others, because they alone lead to some code paths."""

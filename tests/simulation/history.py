@@ -16,6 +16,7 @@ from .burst import Burst
 from .checks import recovery
 from .checks.error_invariants import ErrorInvariants
 from .checks.fence_invariants import FenceInvariants
+from .checks.handover_invariants import HandoverInvariants
 from .checks.marker_invariants import MarkerInvariants
 from .checks.records import check_records
 from .checks.replication_invariants import ReplicationInvariants
@@ -74,6 +75,7 @@ class History:
         cluster.observers += [
             MarkerInvariants(cluster, replication),
             ZnodeInvariants(cluster),
+            HandoverInvariants(cluster),
             ThrottleInvariants(cluster),
             ErrorInvariants(),
         ]

@@ -22,6 +22,7 @@ ZNODE_WRITES = {
     "topic write": (b'"replicas"',),
     "controller write": (b"/master_epoch", b'"isr"'),
     "log end report": (b'"offset"',),
+    "ready successor": (b'"ready"',),
     "ISR write": (b'"isr"',),
 }
 """A broker has sent a write to the coordination server. Its kind is the first whose texts it contains."""

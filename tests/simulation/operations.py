@@ -2,6 +2,7 @@
 
 from collections.abc import Awaitable, Callable, Collection
 from contextlib import suppress
+from itertools import count
 
 import trio
 
@@ -10,10 +11,11 @@ from brokerdemo.broker import znodes
 from brokerdemo.broker.config.config_znodes import change_config
 from brokerdemo.broker.znodes import Topic
 from brokerdemo.kafka.api import reassignments, topics
+from brokerdemo.kafka.api.produce import ACKS_LEADER, PRODUCE
 from brokerdemo.kafka.errors import ErrorCode
 
 from . import coordination_server
-from .clients.client import ANY_BROKER, Client, error_of
+from .clients.client import ANY_BROKER, Client, Leader, error_of
 from .cluster import OUTSIDE, Cluster
 from .parameters import CHANGING_TOPIC_SETTINGS, INVOICES, ORDERS, SCRATCH
 from .system.kernel import kernel
@@ -23,6 +25,7 @@ REPLICATION_FACTOR = 3
 DEFAULT = -1
 BROKERS_MAX = 6
 RETRY_S = 0.1
+WRITES_AROUND_A_MOVE = 60
 
 
 def _expect(cluster: Cluster, name: str, since: int, what: str, has_happened: Callable[[Topic | None], bool]) -> None:
@@ -97,6 +100,7 @@ class Operations:
         self._stored = cluster.stored
         self._random = kernel.random
         self._draining: set[int] = set()
+        self._record_numbers = count()
 
     def _client(self) -> Client:
         return Client(self._cluster, "operator")
@@ -140,6 +144,24 @@ class Operations:
             await move(
                 self._cluster, name, {number: self._random.choice((None, self._some_replicas())) for number in numbers}
             )
+
+    async def move_leader_under_load(self, _broker_id: int) -> None:
+        """Make another replica the preferred one or remove the leader, while a producer writes with acks=1."""
+        partition = self._random.choice([each for each in self._stored.partitions.values() if each.topic == ORDERS])
+        first, *others = partition.assignment.target
+        where = Leader(ORDERS, partition.key[1])
+        replicas = others if len(others) > 1 and self._random.random() < 0.3 else [*others, first]
+        client = Client(self._cluster, "hasty")
+        async with trio.open_nursery() as nursery:
+            for number in range(WRITES_AROUND_A_MOVE):
+                name = b"h%d" % next(self._record_numbers)
+                request = client.produce_request({where: client.batch([name])}, acks=ACKS_LEADER)
+                responses = await client.attempt(where, PRODUCE, request)
+                if not responses or error_of(responses):
+                    break
+                if number == 0:
+                    nursery.start_soon(move, self._cluster, ORDERS, {where.partition: replicas})
+                await trio.sleep(self._random.choice((0, 0.001, 0.005)))
 
     def _some_replicas(self) -> list[int]:
         return self._random.sample(list(self._cluster.brokers), self._random.choice((2, 3, 3, 3)))

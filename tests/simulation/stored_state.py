@@ -86,6 +86,8 @@ class StoredState:
             text = f"leader={state.leader} epoch={state.leader_epoch} isr={dict(state.broker_epochs)}"
             if state.log_ends is not None:
                 text += f" log_ends={ {broker: tuple(end) for broker, end in state.log_ends.items()} }"
+            if state.handover is not None:
+                text += f" successors={state.handover.successors} ready={state.handover.ready}"
         elif path.rpartition("/")[0] == znodes.TOPICS:
             topic = Topic.decode(node.data)
             self.topic_versions[topic_id_bytes(topic.topic_id), node.version] = topic

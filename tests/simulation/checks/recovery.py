@@ -41,6 +41,8 @@ def problems_of_znodes(cluster: Cluster) -> Iterator[str]:
             yield f"{partition} has no leader: {state}"
         elif state.broker_epochs != {replica: stored.broker_epochs.get(replica) for replica in assignment.replicas}:
             yield f"{partition} has the ISR {dict(state.broker_epochs)} and the replicas {assignment.replicas}"
+        elif state.handover is not None:
+            yield f"{partition} is still being handed over: {state.handover}"
         elif assignment.moving:
             yield f"{partition} is still being reassigned: {assignment}"
         elif assignment.throttle is not None:
