@@ -181,16 +181,15 @@ async def test_a_partition_waits_for_its_stopped_leader_if_no_follower_has_its_r
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("order", [(1, 2, 3), (3, 2, 1)])
-async def test_all_brokers_stop_under_load_and_the_leader_returns_last(three: Brokers, order) -> None:
-    await three.up(controller=2)
-    await three.write(10)
-    async with trio.open_nursery() as nursery:
-        for _ in range(4):
-            nursery.start_soon(three.write_until_rejected)
-        await three.write(50)
-        for broker in order:
-            three.children[broker].signal(signal.SIGTERM)
+async def test_all_brokers_stop_while_the_followers_lag_and_the_leader_returns_last(three: Brokers) -> None:
+    await three.up()
+    await three.cluster.topic("u", (2, 3), (3, 2))
+    await three.leave_behind(2, 3)
+    for child in three.children.values():
+        child.signal(signal.SIGTERM)
+    await three.children[1].ended()
+    for follower in (2, 3):
+        three.children[follower].signal(signal.SIGCONT)
     for child in three.children.values():
         assert await child.ended() == 0
     since = len(three.cluster.events.heard)
