@@ -9,6 +9,7 @@ from brokerdemo.broker.core.replication.partition import Acknowledge, IsrChange,
 from brokerdemo.broker.core.replication.throttle import Limits, RateLimiter
 from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.metadata.metadata_cache import MetadataCache
+from brokerdemo.broker.replication.read_ahead import ReadAhead
 from brokerdemo.broker.storage.partition_log import PartitionLog
 from brokerdemo.broker.znodes import PartitionState, ReplicaAssignment
 from brokerdemo.common.internal_topics import INTERNAL_TOPICS
@@ -33,6 +34,7 @@ class Replica:
     where: tuple[str, int] = field(init=False)
     key: Key = field(init=False)
     consumers: set[WaitingFetch] = field(default_factory=set)
+    read_ahead: ReadAhead = field(default_factory=ReadAhead)
     follower_starts: dict[int, int] = field(default_factory=dict)
     """Log start offset of each follower, as of its last fetch."""
     notified_high_watermark: int = field(init=False)

@@ -91,10 +91,12 @@ class SegmentSlice(LogSlice):
 
     segment: Segment
     offset: int
+    end_offset: int = -1
+    """The offset after the last batch, once the slice has been verified."""
 
     def verify(self) -> None:
         """Read the batches, and end the slice before the first that is not intact. May raise `OSError`."""
-        self.length = self.segment.intact_bytes(self.read_bytes(), Place(self.position, self.offset), self.length)
+        self.length, self.end_offset = self.segment.intact_start(self)
 
 
 class Segment:
@@ -397,14 +399,14 @@ class Segment:
                 raise self.suspect(begin.offset) from None
         return end - begin.position
 
-    def intact_bytes(self, data: bytes, begin: Place, length: int) -> int:
-        """Return how much is intact of the `length` bytes from `begin`, for which the file has returned `data`."""
-        intact = self._expected().intact_start(data, begin.offset)
-        if intact.position < length:
+    def intact_start(self, found: SegmentSlice) -> Place:
+        """Return the place in one of this segment's slices after its leading intact batches."""
+        intact = self._expected().intact_start(found.read_bytes(), found.offset)
+        if intact.position < found.length:
             self.suspect(intact.offset)
-        elif begin.position + length < self.size_bytes and not self.holes:
-            self._remember(Place(begin.position + length, intact.offset))
-        return intact.position
+        elif found.position + found.length < self.size_bytes and not self.holes:
+            self._remember(Place(found.position + found.length, intact.offset))
+        return intact
 
     def locate(self, offset: int) -> Place:
         """Return the place of the batch that contains `offset`, or of the next one, or the segment's end."""

@@ -25,6 +25,7 @@ Kafka counterpart: KafkaApis.handleFetchRequest, ReplicaManager.readFromLog, Del
 import math
 from collections.abc import Callable
 from functools import partial
+from typing import NamedTuple
 
 import trio
 
@@ -103,6 +104,16 @@ def _message_set(log_slice: LogSlice, magic: int, offset: int, read: Callable[[i
         log_slice, offset = following, next_offset
 
 
+class _Found(NamedTuple):
+    """The records that a response has for one partition, and the limits of their lookup."""
+
+    replica: Replica
+    data: PartitionData
+    records: SegmentSlice
+    max_bytes: int
+    end_offset: int
+
+
 class _Fetch:
     def __init__(self, apis: KafkaApis, request: Request, pending: PendingResponse) -> None:
         body: FetchRequest = request.body
@@ -121,7 +132,7 @@ class _Fetch:
         self._found_bytes = 0
         self._throttled_bytes = 0  # counted apart, so that they take no room from in-sync replicas
         self._throttled: list[tuple[PartitionData, Limits]] = []
-        self._unverified: list[tuple[Replica, PartitionData]] = []
+        self._unverified: list[_Found] = []
         self._urgent = False  # respond without waiting, for example to report an error
         self._endpoints: dict[int, NodeEndpoint] = {}
         self._session: FetchSession | None = None  # only for a follower
@@ -199,10 +210,9 @@ class _Fetch:
 
     def _verify(self) -> None:
         """End each partition's records before the first damaged batch. A fetch that waits reads them only once."""
-        for replica, data in self._unverified:
-            assert isinstance(data.records, SegmentSlice)
+        for replica, data, records, _, _ in self._unverified:
             try:
-                data.records.verify()
+                replica.read_ahead.verify(records, trio.current_time())
             except OSError as error:
                 data.error_code = replica.log.files.failure(error).code
             if data.error_code or not data.records:
@@ -221,6 +231,8 @@ class _Fetch:
         elif self._rack:
             self._report_read_replicas(response)
         self._pending.answer(response)
+        for replica, _, records, max_bytes, end_offset in self._unverified:
+            replica.read_ahead.prepare_next(replica.log, records, max_bytes, end_offset, trio.current_time())
 
     def _report_read_replicas(self, response: FetchResponse) -> None:
         partitions: dict[int, list[str]] = {}
@@ -431,7 +443,7 @@ class _Fetch:
         if self._magic is None:
             data.records = log_slice
             if self._follower >= 0 or self._apis.metadata.takes_shortcuts:
-                self._unverified.append((replica, data))
+                self._unverified.append(_Found(replica, data, log_slice, max_bytes, end))
         else:
             read = partial(log.read, max_bytes=max_bytes, up_to_offset=end, at_least_one=at_least_one)
             data.records = _message_set(log_slice, self._magic, asked.fetch_offset, read)
