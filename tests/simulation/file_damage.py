@@ -10,6 +10,7 @@ from typing import Any
 
 import trio
 
+from brokerdemo.broker.storage.batch_scan import Hole
 from tests.brokerdemo.broker.storage.file_damage import DAMAGES
 
 from .checks.committed_log import remember_batches, remembered
@@ -30,8 +31,6 @@ class FileDamage(Observer):
         self._logs = replication.logs
         self._operations = operations
         self._random = kernel.random
-        self._contents: dict[Path, bytes | None] = {}
-        """What each damaged segment had after the damage."""
 
     def emitted(self, broker: BrokerProcess, event: dict[str, Any]) -> None:
         if event["event"] == "log_damaged" and event["offsets"]:
@@ -68,13 +67,10 @@ class FileDamage(Observer):
         files = [path for path in sorted(directory.glob(pattern)) if path.is_file() and path.stat().st_size]
         if files:
             path, damage = self._random.choice(files), self._random.choice(DAMAGES)
-            before = path.read_bytes()
             kernel.note("history", f"damages {path}: {damage.__name__}")
             damage(path, self._random)
             if not path.exists():
                 self._cluster.disks[int(path.parts[0].removeprefix("disk"))].deleted(str(path))
-            if path.suffix == ".log" and (after := _content_of(path)) != before:
-                self._contents[path] = after
 
     def problems(self) -> Iterator[str]:
         """Yield the damage that is left. A segment that is no longer a part of its log may stay as it is."""
@@ -85,21 +81,15 @@ class FileDamage(Observer):
             for log in (replica.log for replica in broker.replicas):
                 if log.damaged_segments or log.facts.rebuilt:
                     yield f"{broker.name} has not repaired {log.name}"
-                for segment, _ in log._segments:
-                    path = Path(segment.path)
-                    if path in self._contents and _content_of(path) == self._contents[path] and segment.size_bytes:
-                        yield f"{broker.name} has not found the damage of {path}"
+                for segment, _ in log._segments if log.directory in remembered else ():
+                    if segment._damaged_indexes() or any(isinstance(part, Hole) for part in segment._scan()):
+                        yield f"{broker.name} has not found the damage of {segment.path}"
 
     def check_repaired(self) -> None:
         """Check that the repaired logs are what they should be, and let the other checks read them again."""
-        self._contents.clear()
         damaged = set(remembered)
         remembered.clear()
         for broker in self._cluster.brokers.values():
             for replica in (each for each in broker.replicas if each.log.directory in damaged):
                 for problem in problems_of_replica(replica, self._logs[replica.key]):
                     kernel.fail(f"{broker.name} {problem}")
-
-
-def _content_of(path: Path) -> bytes | None:
-    return path.read_bytes() if path.exists() else None

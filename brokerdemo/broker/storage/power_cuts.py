@@ -61,7 +61,15 @@ def _sync(fsync: Callable[[int], None], file: LogFile) -> None:
 
 def log_directories(data_dir: Path) -> list[Path]:
     """Return the directories of all logs. A data directory that does not exist has none."""
-    return sorted(path for path in data_dir.glob("*-*") if is_log_directory(path))
+    return [data_dir / name for name in _names_in(data_dir) if is_log_directory(data_dir / name)]
+
+
+def _names_in(directory: Path) -> list[str]:
+    """List a directory that need not exist. Unlike `Path.glob`, this does not take a disk error for an empty one."""
+    try:
+        return sorted(os.listdir(directory))
+    except FileNotFoundError, NotADirectoryError:
+        return []
 
 
 def stored_offsets(directory: Path) -> range:
@@ -190,7 +198,7 @@ def _files(directory: Path) -> list[Path]:
 
 
 def _segments(directory: Path) -> list[Segment]:
-    paths = sorted(path for path in directory.glob("[0-9]*.log") if is_log_file(path.name))
+    paths = [directory / name for name in _names_in(directory) if name.endswith(".log") and is_log_file(name)]
     return [Segment(str(directory), int(path.stem), path.stat().st_size) for path in paths]
 
 

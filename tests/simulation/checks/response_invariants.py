@@ -14,7 +14,7 @@ from tests.simulation.cluster import BrokerProcess, Cluster, Observer
 from tests.simulation.system.file_seams import unobserved
 from tests.simulation.system.kernel import kernel
 
-from .committed_log import CommittedLog, decode, outcomes_of, read_log
+from .committed_log import CommittedLog, decode, outcomes_of, read_log, remembered
 from .replication_invariants import ReplicationInvariants
 
 FOLLOWER_READ = "a consumer gets records from a follower"
@@ -91,6 +91,8 @@ def _problems_of_message_set(
     replica: Replica, model: CommittedLog, _body: Any, asked: Any, data: PartitionData
 ) -> Iterator[str]:
     """Check that an old consumer gets the next record. It cannot skip markers and compacted offsets by itself."""
+    if replica.log.directory in remembered and (replica.log.is_compacted or not data.records):
+        return  # a damaged log has no records for a while, and compaction does not change the remembered ones
     batches = read_log(replica.log, asked.fetch_offset, replica.partition.high_watermark)
     offsets = (record.offset for batch in batches for record in batch.records if record.offset >= asked.fetch_offset)
     first = int.from_bytes(data.records[:8]) if data.records else None
@@ -104,7 +106,8 @@ def _problems_of_listed_offset(
     log = replica.log
     if answer.offset > (model.deletable if asked.timestamp == EARLIEST else model.end):
         yield f"has the offset {answer.offset} for {asked.timestamp} in {model}, which is too high"
-    if asked.timestamp not in (EARLIEST, LATEST):
+    is_known = not (log.directory in remembered and log.is_compacted)
+    if asked.timestamp not in (EARLIEST, LATEST) and is_known:
         batches = read_log(log, log.log_start_offset, replica.partition.high_watermark)
         times = [(record.offset, record.timestamp_ms) for batch in batches for record in batch.records]
         times += [(batch.end - 1, batch.header.max_timestamp_ms) for batch in batches if batch.header.is_control]
