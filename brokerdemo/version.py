@@ -10,7 +10,7 @@ lazy import importlib.metadata
 lazy import subprocess
 lazy from datetime import UTC, datetime
 
-SERIES = "0.9"
+SERIES = "0.10"
 """Each release has a series of its own."""
 _FORMAT = "%ct %h"
 _ARCHIVED = "$Format:%ct %h$"  # `git archive` puts the values here

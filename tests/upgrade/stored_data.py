@@ -52,6 +52,7 @@ RELEASES = (
     "da0c9b85",
     "09a49fc8",
     "d5f138fa",
+    "6c61daba",
 )
 EXAMPLE_TESTS = (
     "tests/tour/test_readme.py",
@@ -205,7 +206,7 @@ def _interrupt_a_drill(run: Run, data: Path, environment: dict[str, str]) -> Non
     (data.parent / "drill.py").write_text(DRILL)
     in_team = "BROKERDEMO_HOME=$TEAM brokerdemo"
     command = ["brokerdemo", "scenario", "run", "drill.py", "--bootstrap", addresses_of(run, records=True)["records"]]
-    command += ["--kill", f"{in_team} kill {{broker}}", "--restart", f"{in_team} restart {{broker}}"]
+    command += ["--kill", f"{in_team} kill {{broker}}", "--restart", f"{in_team} restart {{broker}}", "--dedicated"]
     home = data.parent / "operator"
     environment = environment | {"TEAM": environment["BROKERDEMO_HOME"], "BROKERDEMO_HOME": str(home)}
     with subprocess.Popen(command, cwd=data.parent, env=environment, stdout=subprocess.PIPE, text=True) as drill:

@@ -1,7 +1,6 @@
 """A program that follows the manual of the latest release keeps working, except for the `BREAKS`.
 
-stored/manual.tar.xz has that manual, and the tests that ran its examples. `stored_data.py` writes it. It lacks
-the test of `certify`, whose services committed too early and now fail. Today's test runs the released examples.
+stored/manual.tar.xz has that manual, and the tests that ran its examples. `stored_data.py` writes it.
 """
 
 import ast
@@ -20,15 +19,7 @@ from tests.docs.command_lines import brokerdemo_command, check_parses, command_l
 
 from .stored_data import EXAMPLE_TESTS, ROOT, STORED, unpack
 
-BREAKS = {
-    "metrics.reassign_ms": "`reassign_ms`",
-    "Recovery.reassign_ms": "`reassign_ms`",
-    "Recovery.reassigned_ms": "`reassigned_ms`",
-    "Scenario.declared_behaviour": "`declared_behaviour`",
-    "Scenario.up_fields": "`up_fields`",
-    "Scenario.with_behaviour": "`with_behaviour`",
-    "threshold_judged": "`threshold_judged`",
-}
+BREAKS: dict[str, str] = {}
 """Each name or test of an example that is broken on purpose, and the words with which the changelog gives its step."""
 
 with tarfile.open(STORED / "manual.tar.xz") as archive:

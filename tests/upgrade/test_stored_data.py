@@ -87,7 +87,7 @@ def test_a_drill_names_what_a_stored_journal_has_left(commit: str, run: Run, run
     )
     for leftover in (
         "broker 2 is down",
-        "restart 2",
+        "restart 2" if commit == "d5f138fa" else "with 2 for {broker}",  # later journals hide a command's arguments
         "the topic left is left behind",
         "unset topic:payments retention.ms",
     ):
