@@ -604,7 +604,6 @@ class Segment:
             found.max_timestamp_ms = max(found.max_timestamp_ms, self.max_timestamp_ms)
             found._gaps = {**self._expected_of_stored(self.end_offset).gaps, **found._gaps}
             self.facts.was_damaged = True
-            self.facts.notify()
         else:
             for path in self._damaged_indexes():
                 self.facts.note_rebuilt(path)
@@ -612,6 +611,8 @@ class Segment:
             found.release()
             found.write_indexes()
         vars(self).update(vars(found))
+        if self.holes:
+            self.facts.notify()  # last, because the listener looks at the segment
 
     def _scan(self) -> Iterator[Run | Hole | None]:
         """Scan the file that now has the segment's name, as far as it now goes."""

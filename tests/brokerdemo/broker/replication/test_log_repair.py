@@ -349,3 +349,17 @@ def test_an_intact_log_is_opened_without_reading_its_inactive_segments(tmp_path:
         monkeypatch.setattr(Segment, name, scan)
     node.open()
     assert opened == set()
+
+
+def test_holes_that_a_read_finds_while_it_rebuilds_an_index_are_announced(tmp_path: Path) -> None:
+    node = filled(tmp_path)
+    start_offset = node.log.log_start_offset
+    node.damage(start_offset)
+    node.log.close()
+    node.open()
+    os.unlink(node.log.inactive_segments[0].summary_path)
+    announced = []
+    node.log.facts.notify = lambda: announced.extend(node.log.missing_offsets)
+    with pytest.raises(DamagedLogError):
+        node.log.read(start_offset, 600, node.log.log_end_offset)
+    assert [offsets.start for offsets in announced] == [start_offset]
