@@ -20,8 +20,9 @@ from brokerdemo.broker.core.controller.placement import MovePlan, spread_evenly
 from brokerdemo.cli import kafka_admin, reassign_throttle, screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.brokers import warn_of_lost_records
-from brokerdemo.cli.reassign_progress import Follower, Gauge, Moving, local_status
+from brokerdemo.cli.reassign_progress import Follower, Gauge, Moving, hindrances, local_status
 from brokerdemo.cli.topics import say_unelected, shared_rack
+from brokerdemo.cluster import health
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.up_options import parse_broker_ids
 from brokerdemo.cluster.waiting import LAST_CHECK_S, Timeout, wait_until
@@ -31,7 +32,7 @@ from brokerdemo.common.events import partition_name
 from brokerdemo.common.plurals import plural, some
 from brokerdemo.common.topic_partition import PartitionKey
 from brokerdemo.kafka.client.admin import AdminClient
-from brokerdemo.kafka.errors import KafkaError
+from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from coordination.text_files import FILE_BYTES_MAX, TextFileError, parse_json, read_bytes, read_stream
 lazy from brokerdemo.cluster.replies import Status
 
@@ -310,12 +311,14 @@ async def _confirm(admin: AdminClient, expected: Mapping[PartitionKey, Collectio
 def status(bootstrap: opt.Bootstrap = "", client_config: opt.ClientConfig = "", as_json: opt.Json = False) -> None:
     """List the reassignments in progress, and how far their copies are."""
 
-    async def work(admin: AdminClient) -> tuple[Moving, Progress | None]:
+    async def work(admin: AdminClient) -> tuple[Moving, Progress | None, list[str]]:
         moving = await admin.moving()
         gauge = Gauge(admin, is_local=not bootstrap and not client_config)
-        return moving, await gauge.read_with_rates(moving) if moving else None
+        obstacle, waits = hindrances(moving) if moving and gauge.has_supervisor else (None, [])
+        progress = await gauge.read_with_rates(moving) if moving else None
+        return moving, progress, [*waits, str(obstacle)] if waits and obstacle else waits
 
-    moving, progress = kafka_admin.ask(
+    moving, progress, waits = kafka_admin.ask(
         bootstrap, client_config, "the moves cannot be listed", "brokerdemo status", work
     )
     if as_json:
@@ -329,9 +332,11 @@ def status(bootstrap: opt.Bootstrap = "", client_config: opt.ClientConfig = "", 
             }
             for (topic, partition), move in moving.items()
         ]
-        screen.emit({"partitions": partitions, "copying": progress}, schema="brokerdemo.reassign/1")
+        screen.emit({"partitions": partitions, "copying": progress, "waits": waits}, schema="brokerdemo.reassign/1")
     elif moving:
         _print_moves(moving, progress)
+        for wait in waits:
+            screen.out(screen.typeable(wait))
     else:
         screen.say("no reassignments in progress")
 
@@ -392,7 +397,8 @@ def elect(
         bool,
         typer.Option(
             "--unclean",
-            description="Run an unclean election for offline partitions instead. This may lose records.",
+            description="Run an unclean election for offline partitions instead. This may lose records. For a "
+            "TOPIC/PARTITION, it also gives up the damaged records that no live replica has.",
         ),
     ] = False,
     within: opt.Within = "",
@@ -407,11 +413,13 @@ def elect(
     result = kafka_admin.ask(bootstrap, client_config, "no leader was elected", "brokerdemo status", work, within_ms)
     if unclean:
         _report_lost_records([partition_name(*where) for where in result.elected], before)
+        _warn_of_kept_damage(before, partitions or ())
     # With --json, the error below is the one document that the command prints.
     shows_partial_success = bool(result.elected) and not as_json
     if not result.rejected or shows_partial_success:
         outcome = "has a leader again" if unclean else "led by its first replica"
-        _done("brokerdemo.elected/1", result.elected, outcome, as_json=as_json)
+        repaired = dict.fromkeys(set(result.elected) - result.offline, "goes on without its damaged records")
+        _done("brokerdemo.elected/1", result.elected, outcome, repaired if unclean else {}, as_json=as_json)
     if result.rejected:
         raise result.error()
 
@@ -421,11 +429,13 @@ class _Elections(NamedTuple):
     rejected: dict[PartitionKey, KafkaError]
     offline: set[PartitionKey]
     """The partitions that had no leader before the elections."""
+    are_unclean: bool
 
     def error(self) -> ClusterError:
         """Return the error for the rejected partitions. Those that are left without a leader matter most."""
         without_leader = {where: error for where, error in self.rejected.items() if where in self.offline}
-        what = "has no leader" if without_leader else "is not led by its first replica"
+        otherwise = "has not given up its damaged records" if self.are_unclean else "is not led by its first replica"
+        what = "has no leader" if without_leader else otherwise
         reported = without_leader or self.rejected
         topic, _ = next(iter(reported))
         return _rejection(reported, what, f"brokerdemo topics describe {topic}")
@@ -440,12 +450,22 @@ async def _elect(admin: AdminClient, *, words: list[str] | None, unclean: bool) 
     named = await _chosen(admin, words, known)
     placed = [where for where in named if known[where].replica_nodes]
     if unclean:
-        due = [where for where in placed if where in offline]
+        # Metadata does not show damage, so the broker decides whether a partition with a leader needs the election.
+        due = [where for where in placed if where in offline or partition_name(*where) in (words or ())]
     else:
         due = [where for where in placed if known[where].leader_id != known[where].replica_nodes[0]]
     errors = await admin.elect(due, unclean=unclean) if due else {}
+    if unclean:
+        errors = {where: e for where, e in errors.items() if e is None or e.code is not ErrorCode.ELECTION_NOT_NEEDED}
     rejected = {where: error for where, error in errors.items() if error is not None}
-    return _Elections([where for where in errors if where not in rejected], rejected, offline)
+    return _Elections([where for where in errors if where not in rejected], rejected, offline, unclean)
+
+
+def _warn_of_kept_damage(status: Status | None, words: Collection[str]) -> None:
+    """Say how to give up the unavailable records of the partitions that an unclean election has not named."""
+    damaged = status.get("damaged", ()) if status else ()
+    for name in sorted({replica["partition"] for replica in damaged if replica["repair"] == "unavailable"} - {*words}):
+        screen.warn(f"{name} keeps damaged records that no live replica has; {health.way_out_of_damage(name)}")
 
 
 def _report_lost_records(partitions: list[str], before: Status | None) -> None:
@@ -467,12 +487,19 @@ def _report_lost_records(partitions: list[str], before: Status | None) -> None:
         screen.warn(f"any records that the new leaders lack are given up: {some(unknown)}")
 
 
-def _done(schema: str, partitions: Collection[PartitionKey], what: str, *, as_json: bool) -> None:
+def _done(
+    schema: str,
+    partitions: Collection[PartitionKey],
+    what: str,
+    exceptions: Mapping[PartitionKey, str] = frozendict(),
+    *,
+    as_json: bool,
+) -> None:
     if as_json:
         screen.emit({"partitions": [partition_name(*key) for key in sorted(partitions)]}, schema=schema)
         return
     for key in sorted(partitions):
-        screen.out(f"{partition_name(*key)}  {what}")
+        screen.out(f"{partition_name(*key)}  {exceptions.get(key, what)}")
     if not partitions:
         screen.say("nothing to do")
 

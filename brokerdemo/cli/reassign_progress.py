@@ -47,6 +47,12 @@ def local_status(*, brief: bool = False) -> Status | None:
         return None
 
 
+def hindrances(partitions: Iterable[PartitionKey]) -> tuple[Obstacle | None, list[str]]:
+    """Ask the supervisor of this host for the obstacle to some moves, and for their waits for a repair or a check."""
+    reply = opt.client().call(verbs.obstacle(to="moves", partitions=[partition_name(*where) for where in partitions]))
+    return reply["obstacle"] and Obstacle(*reply["obstacle"]), reply.get("waits", [])
+
+
 class Gauge:
     """Measures the copies of a cluster. `is_local` is True for the selected cluster of this host."""
 
@@ -122,6 +128,7 @@ class Follower:
         self._partitions = set(partitions)
         self._seen_live: set[int] = set()
         self._said = ""
+        self._waits: list[str] = []
         self.obstacle: Obstacle | None = None
         """What keeps the moves from ending by themselves."""
 
@@ -134,7 +141,7 @@ class Follower:
         if self._pace.is_due(time.monotonic()):
             progress = await self._gauge.read(moving)
             line = describe(progress) if progress else f"{plural(len(moving), 'partition')} not yet in sync"
-            self._say(line)
+            self._say("; ".join(self._waits) or line)
         return f"the replicas of {some(partition_name(*where) for where in sorted(moving))} to be in sync"
 
     def _say(self, line: str) -> None:
@@ -144,9 +151,8 @@ class Follower:
 
     async def _find_obstacle(self, moving: Moving) -> Obstacle | None:
         if self._gauge.has_supervisor:
-            names = [partition_name(*where) for where in moving]
-            found = opt.client().call(verbs.obstacle(to="moves", partitions=names))["obstacle"]
-            return found and Obstacle(*found)
+            obstacle, self._waits = hindrances(moving)
+            return obstacle
         metadata, partitions = await self._admin.cluster()
         live = {broker.node_id for broker in metadata.brokers}
         self._seen_live |= live

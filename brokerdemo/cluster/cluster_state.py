@@ -67,6 +67,10 @@ class ClusterState:
     """Under Kafka 4's election: each partition's current or last leader, and the broker epoch that it led in."""
     loss_epochs: dict[TopicPartition, int] = field(default_factory=dict)
     """Under Kafka 4's election: the leader epoch of each replicated partition's latest unclean election."""
+    damaged: dict[TopicPartition, znodes.PartitionState] = field(default_factory=dict)
+    """The states of the partitions of which a replica has reported damage."""
+    unchecked: set[TopicPartition] = field(default_factory=set)
+    """The partitions whose move only removes replicas, and waits until one that stays has checked its log."""
     view: ControllerView = field(default_factory=lambda: ControllerView(-1))
     """The same znodes as a controller sees them. The requests under /admin are missing, except for drains."""
 
@@ -187,6 +191,10 @@ def _add_partitions(state: ClusterState, name: str, topic: TopicView, view: Cont
         state.partitions[key], stale = cases[case]
         if assigned.throttle not in (None, znodes.UNTHROTTLED):
             state.throttled.add(key)
+        if stored.damaged:
+            state.damaged[key] = stored
+        if assigned.only_removes and not stored.checked:
+            state.unchecked.add(key)
         if stale:
             state.stale_isr[key] = stale
         if has_eligible_leaders and stored.last_leader is not None:

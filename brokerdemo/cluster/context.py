@@ -43,7 +43,13 @@ from brokerdemo.cluster.stops import Stops
 from brokerdemo.cluster.targets import Candidates, Target
 from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.common.errors import ClusterError, Code
-from brokerdemo.common.event_types import BrokerFenced, ControllerResigned, RequestFaultStruck, UncleanElection
+from brokerdemo.common.event_types import (
+    BrokerFenced,
+    ControllerResigned,
+    LogRepaired,
+    RequestFaultStruck,
+    UncleanElection,
+)
 from brokerdemo.common.events import NO_FENCE
 from brokerdemo.common.listeners import ALL_ADDRESSES, LOOPBACK, PLAINTEXT, format_endpoints
 from coordination.connect_string import host_and_port
@@ -103,6 +109,7 @@ class ClusterContext:
         log.on(RequestFaultStruck, self.request_faults.on_triggered)
         log.on(SettingsEvent, self.rejected_settings.listen)
         log.on(UncleanElection, partial(lost_records.follow_elections, self.brokers, nursery))
+        log.on(LogRepaired, partial(lost_records.follow_repairs, log))
         log.on(BrokerFenced | ControllerResigned, partial(deletions.record, self.brokers, self.faults))
         self._started_ns = time.monotonic_ns()
 

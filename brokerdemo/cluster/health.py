@@ -5,6 +5,8 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from brokerdemo.cluster.status_model import as_model as as_model
 from brokerdemo.cluster.status_model import removed_brokers, topics_as_model
 from brokerdemo.common.events import JSON, in_display_order, partition_name
+from brokerdemo.common.plurals import some
+from brokerdemo.common.process_names import processes_name
 from brokerdemo.common.topic_partition import TopicPartition
 from brokerdemo.observe.model.entities import (
     LastLeader,
@@ -56,9 +58,33 @@ def unhealthy(status: Status, state: State) -> Iterator[t.Condition]:
     yield from _of_processes(status, state)
     yield from conditions.offline(state)
     yield from conditions.unwritable(state)
+    yield from damaged(status, state)
     rejected = (((entry["znode"], entry["key"], repr(entry["value"])), entry) for entry in status["config_rejected"])
     for _, same in conditions.grouped(rejected):
         yield t.SettingRejected(tuple(rejected["broker"] for rejected in same), same[0])
+
+
+def damaged(status: Status, state: State) -> Iterator[t.LogDamaged]:
+    """Yield the damaged replicas. Of each partition, only the leader's condition can name the way out."""
+    for replica in status.get("damaged", ()):
+        partition = state.partition(TopicPartition.parse(replica["partition"]))
+        holders = set(partition.replicas) - state.removed
+        absent = tuple(sorted(broker for broker in holders if state.broker(broker).state != "live"))
+        offsets, is_leader = tuple(replica["offsets"]), replica["broker"] == partition.leader
+        yield t.LogDamaged((replica["partition"],), replica["broker"], offsets, replica["repair"], absent, is_leader)
+
+
+def not_repaired(status: Status) -> list[str]:
+    """Describe the damaged replicas of live brokers, each to follow the words "waiting for"."""
+    live = {broker["id"] for broker in status.get("brokers", ()) if broker["state"] == "live"}
+    replicas = (replica for replica in status.get("damaged", ()) if replica["broker"] in live)
+    names = [f"{replica['partition']} on broker {replica['broker']}" for replica in replicas]
+    return [f"the repair of the damaged log of {some(names)}"] if names else []
+
+
+def way_out_of_damage(partition: str) -> str:
+    """Return what is left to do if all replicas of a partition are live, and none has some of its records."""
+    return f"restore the log's files from a backup, or give those records up: {_elect_command([partition])}"
 
 
 def _of_processes(status: Status, state: State) -> Iterator[t.Condition]:
@@ -104,7 +130,7 @@ def stalled(status: Status) -> list[t.PartitionsAre]:
 
 
 def lines_of(selected: Iterable[t.Condition]) -> list[str]:
-    """Word these conditions. An offline partition is followed by the command that ends its wait, if there is one."""
+    """Word these conditions. An offline partition and unavailable records are followed by the way out, if any."""
     lines = []
     for condition in selected:
         lines.append(say(condition, most=4))
@@ -112,6 +138,9 @@ def lines_of(selected: Iterable[t.Condition]) -> list[str]:
             lines += _advice_for_kafkas_election(condition, condition.last_leader)
         elif isinstance(condition, t.Offline) and condition.electable:
             lines.append(f"  to continue without those records: {_elect_command(condition.electable)}")
+        elif isinstance(condition, t.LogDamaged) and condition.is_leader and condition.repair == "unavailable":
+            start = f"start {processes_name(condition.absent)}, which may have them"
+            lines.append(f"  {start if condition.absent else way_out_of_damage(condition.subjects[0])}")
     return lines
 
 

@@ -1,7 +1,8 @@
 """Finds the records that an operation gives up, by comparing the log files of this host's brokers.
 
 An unclean election gives up the records that only the former in-sync replicas have. Deleting or damaging a broker's
-data gives up the records that no other replica has. Either is reported as a `records_given_up` event.
+data gives up the records that no other replica has. Either is reported as a `records_given_up` event, as are the
+damaged records that a broker has given up.
 """
 
 from collections.abc import AsyncIterator, Collection, Iterable, Mapping
@@ -14,8 +15,11 @@ import trio
 from brokerdemo.broker.storage.segment import DamagedLogError, Segment
 from brokerdemo.cluster.background import Background
 from brokerdemo.cluster.cluster_state import ClusterState
+from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.processes.broker_processes import LocalBrokers
-from brokerdemo.common.event_types import GivenUp, LogTruncated, UncleanElection, is_a
+from brokerdemo.common.event_types import GivenUp, LogRepaired, LogTruncated, Lost, UncleanElection, is_a
+from brokerdemo.common.events import partition_of
+from brokerdemo.common.internal_topics import OWN_TOPICS
 from brokerdemo.common.topic_partition import TopicPartition
 from brokerdemo.kafka.record_batch import CorruptBatchError
 
@@ -50,6 +54,21 @@ def follow_elections(brokers: LocalBrokers, nursery: Background, event: UncleanE
     """Report the records that an unclean election gives up. This is a listener of the event log."""
     if event["leader"] in brokers.by_id:
         nursery.start_soon(_report_election, brokers, event)
+
+
+def follow_repairs(log: EventLog, event: LogRepaired) -> None:
+    """Report the damaged records that an unclean election has given up. This is a listener of the event log."""
+    name, ranges = partition_of(event), event["given_up"]
+    if not ranges:
+        return
+    cause = "the unclean election after damage"
+    given_up = [GivenUp(partition=name, first=first, last=last, cause=cause) for first, last in ranges]
+    log.emit({"event": "records_given_up", "records": given_up, "elected": name})
+    # Several replicas may give up the same records. A range may also have transaction markers, or gaps of compaction.
+    new = [(first, last) for first, last in ranges if not log.model.state.losses.count_among(name, first, last + 1)]
+    if new and event["topic"] not in OWN_TOPICS:
+        lost = [Lost(partition=name, first=first, last=last, is_exact=False, acks=[]) for first, last in new]
+        log.emit({"event": "records_lost", "records": lost})
 
 
 async def _report_election(brokers: LocalBrokers, election: UncleanElection) -> None:

@@ -5,22 +5,30 @@ ends by itself (`--for`) is no obstacle, and neither is a broker that another co
 controller is about to replace.
 """
 
+import time
 from collections.abc import Collection, Iterable
 from math import inf
 
+from brokerdemo.broker.znodes import Repair
 from brokerdemo.cluster import health
 from brokerdemo.cluster.context import ClusterContext
 from brokerdemo.cluster.processes.broker_processes import LocalBroker
 from brokerdemo.cluster.repairs import repairs as repair_commands
 from brokerdemo.cluster.targets import Target
 from brokerdemo.cluster.waiting import Obstacle
+from brokerdemo.common.durations import NS_PER_S
 from brokerdemo.common.event_types import FaultInjected
 from brokerdemo.common.plurals import some
 from brokerdemo.common.process_names import processes_are, processes_name
 from brokerdemo.common.topic_partition import TopicPartition
-from brokerdemo.observe.model.entities import Partition, ScheduledMoves
+from brokerdemo.observe.model.entities import Broker, Partition, ScheduledMoves
 from brokerdemo.observe.model.remedies import harmful_leaders, moves_due, refilled_ns, to_repair
+from brokerdemo.observe.statements.types import LogDamaged
+from brokerdemo.observe.statements.wording import say
 lazy from brokerdemo.faults.active import are_cut
+
+REPAIR_WITHIN_NS = 5 * NS_PER_S
+"""For how long after a replica has registered, a damaged one may still get its missing records from it."""
 
 
 def of_coordination(context: ClusterContext) -> Obstacle | None:
@@ -89,7 +97,28 @@ def of_replication(context: ClusterContext, deadline_ns: float) -> Obstacle | No
     if orphaned := sorted(removed - _replacements(context, deadline_ns).keys()):
         why = f"{processes_are(orphaned)} removed, and the replicas do not move by themselves"
         return Obstacle(why, f"brokerdemo add, if too few brokers are left\n{health.REASSIGN}")
-    return of_elections(context) or of_catching_up(context, behind, deadline_ns)
+    return of_elections(context) or _of_damage(context, partitions) or of_catching_up(context, behind, deadline_ns)
+
+
+def _of_damage(context: ClusterContext, keys: Iterable[TopicPartition]) -> Obstacle | None:
+    """Return the obstacle to copying these partitions: their leader lacks records that no live replica has."""
+    read, known = context.coordination.last_known, context.model.state
+    for key in sorted(read.damaged.keys() & keys):
+        stored = read.damaged[key]
+        if not stored.has_unavailable_records or stored.damaged[stored.leader].repair is Repair.GIVEN_UP:
+            continue
+        others = set(read.partitions[key].replicas) - known.removed - {stored.leader}
+        away = {broker for broker in others if _why_away(context, broker)}
+        if any(_may_bring_records(known.broker(broker)) for broker in others - away):
+            continue
+        why = say(LogDamaged((str(key),), stored.leader, stored.damaged[stored.leader].offsets, Repair.UNAVAILABLE))
+        return _obstacle(context, why, sorted(away)) if away else Obstacle(why, health.way_out_of_damage(str(key)))
+    return None
+
+
+def _may_bring_records(broker: Broker) -> bool:
+    """Return True if a broker is about to register, or has just done so."""
+    return not broker.is_registered or time.monotonic_ns() < broker.epoch_ns + REPAIR_WITHIN_NS
 
 
 def of_moves(context: ClusterContext, keys: Iterable[TopicPartition]) -> Obstacle | None:
@@ -102,7 +131,9 @@ def of_moves(context: ClusterContext, keys: Iterable[TopicPartition]) -> Obstacl
         for key, partition in moving.items()
         for broker in set(partition.adding) - set(partition.isr) or _replicas_to_await(context, partition)
     ]
-    return (_of_leaders(context, moving.values()) or of_catching_up(context, awaited)) if moving else None
+    if not moving:
+        return None
+    return _of_leaders(context, moving.values()) or _of_damage(context, moving) or of_catching_up(context, awaited)
 
 
 def _replicas_to_await(context: ClusterContext, partition: Partition) -> set[int]:
@@ -118,7 +149,7 @@ def _replacements(context: ClusterContext, deadline_ns: float) -> dict[int, Sche
 
 
 def of_catching_up(
-    context: ClusterContext, replicas: Iterable[tuple[TopicPartition, int]], deadline_ns: float = inf
+    context: ClusterContext, replicas: Collection[tuple[TopicPartition, int]], deadline_ns: float = inf
 ) -> Obstacle | None:
     """Return the obstacle to these replicas joining their ISRs. Each is given as a partition and a broker."""
     partitions, faults = context.coordination.last_known.partitions, _lasting_faults(context)
@@ -137,7 +168,7 @@ def of_catching_up(
         awaited = set(partition.waiting_for) - {broker}
         if all(_why_away(context, other) for other in awaited):  # one of them may be enough
             needed |= awaited
-    return of_brokers(context, needed) or of_controller(context)
+    return of_brokers(context, needed) or of_controller(context) or _of_damage(context, dict(replicas))
 
 
 def repairs(context: ClusterContext, targets: Collection[Target]) -> list[str]:

@@ -136,6 +136,17 @@ class SupervisorStatus(TypedDict, closed=True):
     rss_mib: float | None
 
 
+class DamagedReplica(TypedDict, closed=True):
+    """A replica whose log is damaged."""
+
+    partition: str
+    broker: int
+    offsets: list[tuple[int, int]]
+    """The first and the last offset of each range that it lacks."""
+    repair: str
+    """`pending`, `unavailable` if no live replica has the records, or `given_up` after an unclean election."""
+
+
 class ScheduledMove(TypedDict, closed=True):
     """Replica moves that begin in `in_ms`, away from a lost broker or onto a new one."""
 
@@ -198,6 +209,8 @@ class Status(TypedDict):  # open, because clients look for the field `external` 
     last_fault: str | None
     supervisor: SupervisorStatus
     faults: list[ActiveFault]
+    damaged: NotRequired[list[DamagedReplica]]
+    """Present while a log is damaged."""
     problems: list[str]
     """A message for each znode that cannot be parsed."""
     stalls: list[str]
@@ -540,6 +553,8 @@ class ObstacleReply(TypedDict, closed=True):
     """Why something cannot happen without the user, and the commands that would help."""
 
     obstacle: tuple[str, str] | None
+    waits: NotRequired[list[str]]
+    """For `moves`: a sentence for those that wait for the repair or the check of a log."""
 
 
 # --- the dashboard

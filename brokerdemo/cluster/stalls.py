@@ -53,6 +53,8 @@ def _stall(
     copying = [broker for broker in partition.adding if broker not in partition.isr]
     if partition.leader < 0:
         return PartitionState.MOVE_LACKS_LEADER, ()
+    if key in state.damaged and not state.damaged[key].has_whole_member:
+        return PartitionState.MOVE_AWAITS_REPAIR, tuple(sorted(state.damaged[key].damaged))
     if down := [broker for broker in copying if broker not in live]:
         return PartitionState.MOVE_LACKS_BROKER, (down[0],)
     if not data_dirs.keys() >= set(copying):

@@ -64,19 +64,27 @@ def in_display_order(partitions: Iterable[str]) -> list[str]:
     return sorted(partitions, key=key)
 
 
+def describe_offsets(ranges: Iterable[tuple[int, int]]) -> str:
+    """Word ranges, each given by its first and its last offset, as in `offsets 3 to 7, 12`."""
+    texts = [str(first) if first == last else f"{first} to {last}" for first, last in ranges]
+    text = ", ".join(texts)
+    return f"offset {text}" if text.isdigit() else f"offsets {text}"
+
+
 def describe_given_up(records: Iterable[JSON]) -> list[str]:
     """Return a sentence for each cause of lost records, with the partitions and their offsets."""
-    by_cause: dict[str, dict[str, str]] = {}
+    by_cause: dict[str, dict[str, dict[str, None]]] = {}
     for lost in records:
         # `last` is None if only a broker on another host knows where the records ended.
         offsets = (
             f"from offset {lost['first']} on" if lost["last"] is None else f"offsets {lost['first']} to {lost['last']}"
         )
-        by_cause.setdefault(lost["cause"], {})[lost["partition"]] = f"{lost['partition']} {offsets}"
-    return [
-        f"{cause} gave up records: {some((texts[name] for name in in_display_order(texts)), 6)}"
-        for cause, texts in by_cause.items()
-    ]
+        by_cause.setdefault(lost["cause"], {}).setdefault(lost["partition"], {})[offsets] = None
+    sentences = []
+    for cause, ranges in by_cause.items():
+        texts = (f"{name} {' and '.join(ranges[name])}" for name in in_display_order(ranges))
+        sentences.append(f"{cause} gave up records: {some(texts, 6)}")
+    return sentences
 
 
 NO_FENCE: Final = "no-fence"

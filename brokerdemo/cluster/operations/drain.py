@@ -14,7 +14,7 @@ import trio
 import coordination
 from brokerdemo.broker import znodes
 from brokerdemo.broker.core.controller.moves.drains import drain_obstacle, off_brokers
-from brokerdemo.cluster import obstacles
+from brokerdemo.cluster import damaged_logs, obstacles
 from brokerdemo.cluster.cluster_state import ClusterState, Registration
 from brokerdemo.cluster.context import ClusterContext
 from brokerdemo.cluster.control_socket.server import Request
@@ -88,6 +88,9 @@ async def _wait_until_empty(context: ClusterContext, ids: frozenset[int], reques
             if missing != reported:
                 request.step("waiting", f"for {missing}")
                 reported = missing
+        elif (waits := "; ".join(damaged_logs.waits_of_moves(state, held))) and waits != reported:
+            request.step("waiting", waits)
+            reported = waits
         return missing
 
     with trio.move_on_at(timeout.deadline):

@@ -8,7 +8,7 @@ from math import inf
 from brokerdemo.broker.core.controller.agenda import agenda as agenda_of
 from brokerdemo.broker.metadata.controller_context import ControllerContext, side_by_side
 from brokerdemo.broker.settings.definitions import controller_settings
-from brokerdemo.cluster import obstacles
+from brokerdemo.cluster import damaged_logs, obstacles
 from brokerdemo.cluster.control_socket.verbs import Ms
 from brokerdemo.cluster.operations.base import Operations
 from brokerdemo.cluster.operations.conditions import NO_COORDINATION, SLOW_READ_S
@@ -42,7 +42,7 @@ class OutlookRequests(Operations):
 
     async def obstacle(self, *, to: str, within_ms: Ms = None, partitions: Sequence[str] = ()) -> ObstacleReply:
         context = self.context
-        await context.coordination.read_or_last_known()
+        state, _is_fresh = await context.coordination.read_or_last_known()
         deadline_ns = time.monotonic_ns() + (inf if within_ms is None else within_ms) * NS_PER_MS
         match to:
             case "leaders":
@@ -52,7 +52,11 @@ class OutlookRequests(Operations):
             case "replicas":
                 found = obstacles.of_replication(context, deadline_ns)
             case "moves":
-                found = obstacles.of_moves(context, map(TopicPartition.parse, partitions))
+                keys = [*map(TopicPartition.parse, partitions)]
+                return {
+                    "obstacle": obstacles.of_moves(context, keys),
+                    "waits": damaged_logs.waits_of_moves(state, keys),
+                }
             case other:
                 raise ClusterError(
                     Code.USAGE, f"obstacle has no goal {other!r}", "use leaders, writes, replicas or moves"

@@ -11,7 +11,7 @@ from dataclasses import replace
 
 from brokerdemo.broker.settings.definitions import REASSIGN_THROTTLE_RATE, THROTTLED_RATE
 from brokerdemo.broker.znodes import UNTHROTTLED
-from brokerdemo.cluster import stalls
+from brokerdemo.cluster import damaged_logs, stalls
 from brokerdemo.cluster.cluster_state import ClusterState
 from brokerdemo.cluster.context import ClusterContext
 from brokerdemo.cluster.operations.base import Operations
@@ -113,6 +113,8 @@ async def _status(context: ClusterContext, *, is_brief: bool) -> Status:
     }
     if copying:
         reply["copying"] = copying
+    if damaged := damaged_logs.reported(state):
+        reply["damaged"] = damaged
     if context.options.hides_faults:
         reply["faults"] = []
         for topic in [*reply["topics"], *reply["internal_topics"]]:

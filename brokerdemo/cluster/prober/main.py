@@ -355,7 +355,7 @@ class _PartitionReader:
                     progressed = start is not None
                 else:
                     progressed = await self._fetch(connection, self._reading)
-            except ConnectionEnded:
+            except ConnectionEnded, record_batch.CorruptBatchError:  # damaged records count as unreadable
                 progressed = False
             if not progressed:
                 await trio.sleep(RETRY_S)
@@ -388,7 +388,8 @@ class _PartitionReader:
             data = partition.records
             if data is not None:
                 assert isinstance(data, (bytes, bytearray, memoryview))
-                for count, (header, _) in enumerate(record_batch.batches(data), 1):
+                for count, (header, batch) in enumerate(record_batch.batches(data), 1):
+                    record_batch.check(header, batch)
                     reading.add(header)
                     if count % BATCHES_PER_TURN == 0:
                         await trio.lowlevel.checkpoint()

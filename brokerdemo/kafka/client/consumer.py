@@ -34,7 +34,7 @@ from brokerdemo.kafka.api.list_offsets import (
 from brokerdemo.kafka.api.metadata import MetadataResponse, MetadataResponseTopic
 from brokerdemo.kafka.client.partitions import METADATA_MAX_AGE_S, AskMetadata, Leader, leaders_of, topic_in
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
-from brokerdemo.kafka.record_batch import NO_LEADER_EPOCH, Record
+from brokerdemo.kafka.record_batch import NO_LEADER_EPOCH, BatchHeader, Buffer, Record
 from brokerdemo.kafka.schema import NO_UUID
 
 RETRY_NS = 50 * NS_PER_MS
@@ -43,6 +43,14 @@ FETCH_WAIT_MS = 500
 SUSPECT_AFTER_NS = (FETCH_WAIT_MS + 250) * NS_PER_MS
 FETCH_BYTES_MAX = 16 << 20
 PARTITION_BYTES_MAX = 1 << 20
+
+
+class DamagedRecordsError(record_batch.CorruptBatchError):
+    """A partition cannot be read at `offset`. `next_offset` is that of the next batch, if it is known."""
+
+    def __init__(self, partition: int, offset: int, why: str, next_offset: int | None = None) -> None:
+        super().__init__(f"partition {partition} is damaged at offset {offset}: {why}")
+        self.partition, self.offset, self.why, self.next_offset = partition, offset, why, next_offset
 
 
 class Place(Enum):
@@ -255,7 +263,7 @@ class Consumer:
     def fetched(self, asked: Fetch, response: FetchResponse | None, now_ns: int) -> Iterator[tuple[int, Record]]:
         """Process a Fetch response and yield (partition, record) for each new record. Pass None if it was lost.
 
-        Raise `CorruptBatchError` for corrupt data, and `KafkaError` for an error that is not retriable.
+        Raise `DamagedRecordsError` for corrupt data, and `KafkaError` for an error that is not retriable.
         """
         answers = [] if response is None else [answer for topic in response.responses for answer in topic.partitions]
         self._answered(asked.broker, None if response is None else {answer.error_code for answer in answers}, now_ns)
@@ -275,7 +283,7 @@ class Consumer:
                 partition.old_offset = offset
                 partition.locate(Begin(Place.START))
             elif answer.error_code == ErrorCode.CORRUPT_MESSAGE:
-                raise record_batch.CorruptBatchError(f"partition {partition.number} is damaged at offset {offset}")
+                raise DamagedRecordsError(partition.number, offset, "the broker answers CORRUPT_MESSAGE")
             elif answer.error_code:
                 self._raise_if_lasting(answer.error_code)
             elif answer.diverging_epoch is not None:
@@ -298,8 +306,7 @@ class Consumer:
         assert isinstance(data, (bytes, bytearray, memoryview))
         aborted = sorted(answer.aborted_transactions or (), key=lambda transaction: transaction.first_offset)
         aborting: set[int] = set()  # producers currently inside an aborted transaction
-        for header, batch in record_batch.batches(data):
-            record_batch.check(header, batch)
+        for header, batch in _checked_batches(partition, data):
             while aborted and aborted[0].first_offset <= header.last_offset:
                 aborting.add(aborted.pop(0).producer_id)
             if header.is_control:
@@ -390,6 +397,19 @@ class Consumer:
             topics=[FetchTopic(topic=self.topic, topic_id=self.topic_id, partitions=asked)],
         )
         return Fetch(broker, request)
+
+
+def _checked_batches(partition: _Partition, data: Buffer) -> Iterator[tuple[BatchHeader, memoryview]]:
+    """Yield the batches of a response up to the first damaged one, and then raise `DamagedRecordsError`."""
+    next_offset = None
+    try:
+        for header, batch in record_batch.batches(data):
+            next_offset = header.last_offset + 1
+            record_batch.check(header, batch)
+            next_offset = None
+            yield header, batch
+    except record_batch.CorruptBatchError as error:
+        raise DamagedRecordsError(partition.number, partition.next_offset or 0, str(error), next_offset) from None
 
 
 def _first_offset(begin: Begin, listed_offsets: dict[int, int]) -> int:

@@ -7,6 +7,7 @@ from typing import assert_never
 import trio
 
 from brokerdemo.common.durations import NS_PER_S
+from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.kafka.api.fetch import FETCH
 from brokerdemo.kafka.api.list_offsets import LIST_OFFSETS
 from brokerdemo.kafka.api.metadata import MetadataResponseTopic
@@ -22,7 +23,7 @@ from brokerdemo.kafka.api.produce import (
 from brokerdemo.kafka.api.transactions import INIT_PRODUCER_ID, InitProducerIdRequest
 from brokerdemo.kafka.client import real_time as time
 from brokerdemo.kafka.client.connection import ConnectionEnded, Connections
-from brokerdemo.kafka.client.consumer import AskOffsets, Consumer, Fetch, Reset
+from brokerdemo.kafka.client.consumer import AskOffsets, Consumer, DamagedRecordsError, Fetch, Reset
 from brokerdemo.kafka.client.partitions import METADATA_MAX_AGE_S, AskMetadata, topic_in
 from brokerdemo.kafka.client.producer import AskProducerId, Producer, Report, Send
 from brokerdemo.kafka.errors import ErrorCode
@@ -143,13 +144,26 @@ class ProducerLoop:
         self._events.set()
 
 
+def _unreadable(topic: str, damage: DamagedRecordsError) -> ClusterError:
+    """Return the error for a user, which says how to read on."""
+    what = f"{topic}/{damage.partition} is damaged at offset {damage.offset}"
+    read_on = f"brokerdemo consume {topic} -p {damage.partition} --from"
+    if damage.next_offset is not None and damage.next_offset > damage.offset:
+        return ClusterError(Code.UNHEALTHY, what, damage.why, f"{read_on} {damage.next_offset}")
+    do = f"brokerdemo status, for the damaged offsets and their repair\nor to read on after them: {read_on} OFFSET"
+    return ClusterError(Code.UNHEALTHY, what, damage.why, do)
+
+
 async def fetch_all(
     consumer: Consumer,
     connections: Connections,
     deliver: Deliver,
     on_reset: Callable[[Reset], None] = lambda _reset: None,
 ) -> None:
-    """Run the consumer and pass its records to `deliver`. Return only if it was created with `to_end` and is done."""
+    """Run the consumer and pass its records to `deliver`. Return only if it was created with `to_end` and is done.
+
+    Raise ClusterError (UNHEALTHY), in an exception group, at a damaged batch.
+    """
     events = trio.Event()
 
     async def ask_metadata() -> None:
@@ -175,7 +189,10 @@ async def fetch_all(
             response = await connection.request(FETCH, asked.request, newest)
         except ConnectionEnded:
             response = None
-        deliver(asked.broker, consumer.fetched(asked, response, time.monotonic_ns()))
+        try:
+            deliver(asked.broker, consumer.fetched(asked, response, time.monotonic_ns()))
+        except DamagedRecordsError as damage:
+            raise _unreadable(consumer.topic, damage) from None
         events.set()
 
     async with trio.open_nursery() as nursery:

@@ -376,7 +376,7 @@ NO_PROGRESS_S = 10
 PartitionState = Enum(
     "PartitionState",
     "UNDER_REPLICATED PROBER_WAITS WATERMARK_WAITS TRANSACTION_OPEN MOVING MOVE_LACKS_LEADER MOVE_LACKS_BROKER"
-    " MOVE_COPIES_NOTHING MOVE_AWAITS_ISR ON_REMOVED_BROKER",
+    " MOVE_COPIES_NOTHING MOVE_AWAITS_ISR MOVE_AWAITS_REPAIR MOVE_AWAITS_CHECK ON_REMOVED_BROKER",
 )
 
 
@@ -428,6 +428,18 @@ class PartitionsAre(NamedTuple):
     subjects: Names
     state: PartitionState
     brokers: Processes = ()
+
+
+class LogDamaged(NamedTuple):
+    """A broker's log of one partition lacks some `offsets`. `repair` is that of an entry of `damaged` in `status`."""
+
+    subjects: Names
+    broker: int
+    offsets: tuple[tuple[int, int], ...]
+    repair: str
+    absent: Processes = ()
+    """The replicas that are not live."""
+    is_leader: bool = False
 
 
 class TopicUnplaced(NamedTuple):
@@ -581,6 +593,7 @@ Condition = (
     | Offline
     | Unwritable
     | PartitionsAre
+    | LogDamaged
     | TopicUnplaced
     | KeepsFencing
     | TwoLeaders

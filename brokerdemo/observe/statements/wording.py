@@ -6,7 +6,13 @@ from typing import Final
 
 from brokerdemo.common import copy_progress
 from brokerdemo.common.durations import readable_ms
-from brokerdemo.common.events import describe_given_up, describe_rejection, in_display_order, is_internal
+from brokerdemo.common.events import (
+    describe_given_up,
+    describe_offsets,
+    describe_rejection,
+    in_display_order,
+    is_internal,
+)
 from brokerdemo.common.moments import REPLICATED
 from brokerdemo.common.plurals import listed, noun_for, plural, some
 from brokerdemo.common.process_names import processes_name
@@ -91,6 +97,9 @@ _WORDS: Final[Mapping[object, str]] = {
     t.PartitionState.MOVE_COPIES_NOTHING: _NO_PROGRESS
     + f"{{brokers}} has copied nothing for more than {t.NO_PROGRESS_S} s",
     t.PartitionState.MOVE_AWAITS_ISR: _NO_PROGRESS + "{brokers} is not in sync",
+    t.PartitionState.MOVE_AWAITS_REPAIR: _NO_PROGRESS + "it waits for the repair of the damaged log on {brokers}",
+    t.PartitionState.MOVE_AWAITS_CHECK: "the reassignment of {partitions} removes replicas only once one that stays "
+    "has checked its log",
     t.PartitionState.ON_REMOVED_BROKER: "{partitions} still [has a replica|have replicas] on the removed {brokers}",
     Cause.NO_LEADER: "there is no leader",
     Cause.LEADER_GONE: "the leader does not serve",
@@ -120,6 +129,11 @@ _VOTE_ORDER: Final = {
     "epoch": "The candidate has seen a later epoch.",
     "zxid": "The candidate's history is longer.",
     "id": "The candidate's history is as long, and its number is higher.",
+}
+_REPAIRS: Final = {
+    "pending": "its repair is pending",
+    "unavailable": "no live replica has those records",
+    "given_up": "those records are being given up",
 }
 _STATES: Final = {"unregistered": "not registered", "draining": "being drained, and receive[s|] no replicas"}
 _EFFECTS: Final = {
@@ -548,6 +562,9 @@ def _condition(condition: t.Condition, most: int) -> str:
             who, are = processes_name(brokers) or "the ISR", _inflect("[is|are]", brokers)
             template = _inflect(_WORDS[partition_state], names)
             return template.format(partitions=partitions(names, most), count=len(names), brokers=who, are=are)
+        case t.LogDamaged(names, broker, offsets, repair):
+            where = f" at {describe_offsets(offsets)}" if offsets else ""
+            return f"the log of {names[0]} on broker {broker} is damaged{where}: {_REPAIRS[repair]}"
         case t.TopicUnplaced(topic, needed, available) if needed > available:
             return f"topic {topic} has no partitions: it needs {needed} brokers, and {available} can take replicas"
         case t.TopicUnplaced(topic):

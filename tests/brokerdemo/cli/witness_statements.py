@@ -603,6 +603,17 @@ def _(condition, seen):
     return CHECKS[t.PartitionState.MOVING](condition, seen) and all(map(seen.may_be_down, condition.brokers))
 
 
+@checks(t.PartitionState.MOVE_AWAITS_REPAIR)
+@checks(t.LogDamaged)
+def _(condition, seen):
+    return all(any("damaged" in state for state in seen.states(name)) for name in condition.subjects)
+
+
+@checks(t.PartitionState.MOVE_AWAITS_CHECK)
+def _(condition, seen):
+    return all(any("checked" not in state for state in seen.states(name)) for name in condition.subjects)
+
+
 @checks(t.TopicUnplaced)
 def _(condition, seen):
     return any(seen.values(f"/topics/{condition.topic}")) and None in seen.values(state_path(f"{condition.topic}/0"))

@@ -20,7 +20,7 @@ from typing import Any, cast
 import trio
 
 from brokerdemo.broker.settings.assignments import as_changes
-from brokerdemo.cluster import targets
+from brokerdemo.cluster import health, targets
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
 from brokerdemo.cluster.external.requirements import FILES
@@ -34,6 +34,7 @@ from brokerdemo.common.internal_topics import OFFSETS_TOPIC
 from brokerdemo.faults.kinds import Cut, damage_of, kind_of
 from brokerdemo.kafka.client.client_config import parse_bootstrap
 from brokerdemo.kafka.client.undo import Journal, Report, Settings
+from brokerdemo.kafka.record_batch import CorruptBatchError
 from brokerdemo.kafka.request_faults import Rule
 from brokerdemo.observe.metrics import MOMENTS, of_moments
 from brokerdemo.testing.harness.clients import filler
@@ -413,6 +414,18 @@ class Cluster(ClusterObserver):
             # This includes the coordination servers, which brokers need in order to register again.
             await self._ask(verbs.resume(targets=["all"], wait=wait, within_ms=within_ms))
 
+    async def in_sync(self, *, within: str = WITHIN) -> None:
+        """Wait until all replicas of all partitions are in sync.
+
+        A replica is not in sync while its broker is paused, dead or cut from the leader, or while its log is damaged,
+        even if the ISR lists it.
+        """
+        await self._until(lambda view: health.not_repaired(view.status) + view.not_in_sync(), within, "replicas")
+
+    async def _not_settled(self, view: View, leaders_within_ms: float = 0, *, may_be_down: bool = False) -> list[str]:
+        missing = await super()._not_settled(view, leaders_within_ms, may_be_down=may_be_down)
+        return health.not_repaired(view.status) + missing
+
     async def recovered(self, fault: Fault, *, within: str = WITHIN) -> Recovery:
         """Wait until new leaders serve every partition that a fault affected.
 
@@ -707,7 +720,10 @@ class Cluster(ClusterObserver):
         checked = await self._ask(verbs.check())
         view = await self.refresh()
         events = cast("list[event_types.Event]", await self.events(since=0))
-        problems = await trio.to_thread.run_sync(problems_of, checked, view.status, events)
+        try:
+            problems = await trio.to_thread.run_sync(problems_of, checked, view.status, events)
+        except CorruptBatchError as error:
+            problems = [f"the log of an in-sync replica of {checked['topic']} is damaged: {error}"]
         assert not problems, shown(problems)
         return Checked(checked["acked"], checked["lost"], checked["duplicates"], checked["unavailable_ms"], checked)
 

@@ -1,0 +1,148 @@
+"""What the commands say about a damaged log, and how a user gets past it."""
+
+import json
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+import trio
+
+from brokerdemo.cluster.control_socket import verbs
+from brokerdemo.cluster.control_socket.client import AsyncControlClient, ControlClient
+from brokerdemo.cluster.state_dir import select
+from brokerdemo.testing.harness.control.cluster import Cluster
+from brokerdemo.testing.harness.observation.waiting import NotInTime
+from tests.brokerdemo.cli.conftest import Cli, Ran, stop_all_clusters
+
+pytestmark = pytest.mark.processes
+
+
+@pytest.fixture(autouse=True)
+def no_cluster_is_left(home: Path) -> Iterator[None]:
+    yield
+    stop_all_clusters()
+
+
+def said(ran: Ran) -> str:
+    return " ".join((ran.out + ran.err).split())
+
+
+def start(cli: Cli, brokers: int, replicas: int, options: str = "--load 0") -> None:
+    """Start a cluster whose partition demo/0 has three batches of one record."""
+    up = f"up -d -n {brokers} --base-port auto --topic demo:1:{replicas} --session-timeout 20s {options}"
+    assert cli(up).code == 0
+    for value in (b"first", b"second", b"third"):
+        assert cli("produce demo", value).code == 0
+
+
+def partition(cli: Cli) -> dict:
+    return cli("status --json").json["topics"][0]["partitions"][0]
+
+
+def damage_second_record(cli: Cli, broker: int) -> None:
+    (data_dir,) = (row["data_dir"] for row in cli("status --json").json["brokers"] if row["id"] == broker)
+    (path,) = Path(data_dir, "demo-0").glob("*.log")
+    with path.open("r+b") as file:
+        file.seek(file.read().index(b"second"))
+        file.write(b"X")
+
+
+def await_event(**fields: object) -> dict:
+    return ControlClient(select("").socket_path).call(verbs.await_(event=fields, since=0, within_ms=30_000))["event"]
+
+
+def wait(method: str) -> None:
+    async def main() -> None:
+        await getattr(Cluster(AsyncControlClient(select("").socket_path)), method)(within="500ms")
+
+    trio.run(main)
+
+
+def test_unavailable_records_are_named_until_an_election_gives_them_up(cli: Cli, tmp_path: Path) -> None:
+    start(cli, brokers=2, replicas=1)
+    leader = partition(cli)["leader"]
+    damage_second_record(cli, leader)
+    for command in ("consume demo -e", "consume demo -e -g shop"):
+        consumed = cli(command)
+        assert (consumed.code, consumed.lines) == (6, ["first"])
+        assert "demo/0 is damaged at offset 1" in said(consumed)
+        assert "brokerdemo consume demo -p 0 --from" in said(consumed)
+    assert cli("consume demo -e -p 0 --from 2").lines == ["third"]
+
+    await_unavailable()
+    damaged = {"partition": "demo/0", "broker": leader, "offsets": [[1, 1]], "repair": "unavailable"}
+    assert cli("status --json").json["damaged"] == [damaged]
+    checked = cli("status --check")
+    assert checked.code == 6
+    assert f"demo/0 on broker {leader} is damaged at offset 1: no live replica has those records" in said(checked)
+    assert "from a backup, or give those records up: brokerdemo elect --unclean demo/0" in said(checked)
+    for method in ("in_sync", "steady", "heal"):
+        with pytest.raises(NotInTime, match=f"the repair of the damaged log of demo/0 on broker {leader}"):
+            wait(method)
+
+    plan = tmp_path / "plan.json"
+    plan.write_text(json.dumps({"partitions": [{"topic": "demo", "partition": 0, "replicas": [3 - leader]}]}))
+    moved = cli(f"reassign apply {plan}")
+    assert moved.code == 5
+    assert "brokerdemo elect --unclean demo/0" in said(moved)
+    assert "waits for the repair of the damaged log" in said(cli("reassign status"))
+
+    for unnamed in ("elect --unclean", "elect --unclean demo"):
+        assert "brokerdemo elect --unclean demo/0" in said(cli(unnamed))
+    assert cli("status --json").json["damaged"] == [damaged]
+    elected = cli("elect --unclean demo/0")
+    assert (elected.code, elected.lines) == (0, ["demo/0  goes on without its damaged records"])
+    assert "gave up records: demo/0 offsets 1 to 1" in said(elected)
+    assert cli(f"reassign apply {plan}").code == 0
+    assert cli("consume demo -e").lines == ["first", "third"]
+    assert cli("status --check").code == 0
+    again = cli("elect --unclean demo/0")
+    assert (again.code, said(again)) == (0, "nothing to do")
+
+
+def await_unavailable() -> None:
+    async def main() -> None:
+        await Cluster(AsyncControlClient(select("").socket_path)).until(
+            lambda view: any(row["repair"] == "unavailable" for row in view.status.get("damaged", ())), "the report"
+        )
+
+    trio.run(main)
+
+
+@pytest.mark.long
+def test_a_dead_replica_is_the_way_out_and_a_restart_or_a_drain_says_what_it_waits_for(cli: Cli) -> None:
+    start(cli, brokers=4, replicas=3)
+    assert cli("config set cluster reassign.delay.ms=600000").code == 0
+    leader, whole, empty = partition(cli)["replicas"]
+    assert cli(f"kill {whole} --no-wait").code == cli(f"kill {empty} --lose-disk --no-wait").code == 0
+    damage_second_record(cli, leader)
+    await_unavailable()
+    assert f"start brokers {min(whole, empty)}" in said(cli("status"))
+    assert "elect --unclean demo/0" not in said(cli("status"))
+
+    restarted = cli(f"restart {empty}")
+    assert restarted.code == 5
+    assert "no live replica has those records" in said(restarted)
+    assert f"brokerdemo restart {whole}" in said(restarted)
+    assert cli(f"restart {whole}").code == 0
+    assert cli("consume demo -e").lines == ["first", "second", "third"]
+
+
+@pytest.mark.long
+def test_a_drain_says_that_it_waits_for_a_repair(cli: Cli) -> None:
+    start(cli, brokers=2, replicas=1)
+    damage_second_record(cli, leader := partition(cli)["leader"])
+    await_unavailable()
+    drained = cli(f"remove {leader} --drain --within 3s")
+    assert drained.code == 5
+    assert "waits for the repair of the damaged log" in said(drained)
+
+
+@pytest.mark.long
+def test_like_kafka_the_consumer_finds_the_wrong_checksum(cli: Cli) -> None:
+    start(cli, brokers=1, replicas=1, options="--load 0 --like-kafka")
+    damage_second_record(cli, 1)
+    consumed = cli("consume demo -e")
+    assert (consumed.code, consumed.lines) == (6, ["first"])
+    assert "CRC-32C" in said(consumed)
+    assert "brokerdemo consume demo -p 0 --from 2" in said(consumed)
