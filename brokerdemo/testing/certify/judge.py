@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from typing import Protocol
 
 from brokerdemo.common.errors import ClusterError
+from brokerdemo.faults.kinds import Kill, kind_of
 from brokerdemo.kafka.api.produce import ACKS_ALL
 from brokerdemo.kafka.client import real_time as time
 from brokerdemo.testing.certify.deployment import Deployment
@@ -103,7 +104,7 @@ def _outage(deployment: Deployment, fault: str, events: Sequence[Event]) -> Prog
         return None  # a death certificate ends the failover at once
     # A fault that is injected for several topics ends with the injection in which the program exits.
     injections = (event for event in events[::-1] if event["event"] == "fault_injected")
-    kill = next((event for event in injections if event["kind"] == "kill"), None)
+    kill = next((event for event in injections if isinstance(kind_of(event), Kill)), None)
     loss = next((event for event in events[::-1] if event["event"] == "registration_ended"), None)
     if kill is None or loss is None:
         return None

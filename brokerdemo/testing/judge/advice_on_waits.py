@@ -7,6 +7,7 @@ from typing import Any, NamedTuple
 
 from brokerdemo.common.durations import NS_PER_S
 from brokerdemo.common.plurals import plural
+from brokerdemo.faults.kinds import kind_of
 from brokerdemo.kafka.request_log_entry import LogEntry, PartitionResult
 from brokerdemo.testing.judge.history import ProgramHistory
 from brokerdemo.testing.judge.reads import Member
@@ -16,8 +17,6 @@ from brokerdemo.testing.judge.waits import Wait
 
 SILENCE_NS = NS_PER_S
 """Delays shorter than this, such as in finding a new leader, are too small to give advice about."""
-_SILENT_FAULTS = ("pause", "cut")
-"""The faults that leave a broker's connections open."""
 
 type Event = Mapping[str, Any]
 
@@ -167,7 +166,7 @@ def _late_failover(wait: Wait, history: ProgramHistory, events: Sequence[Event])
         return
     # A silent broker holds up the pending request of any client. After a fault such as a kill, the client learns of
     # the failure at once, so the delay lies in how it finds the new leader.
-    if failover.fault["kind"] in _SILENT_FAULTS:
+    if kind_of(failover.fault).is_silent:
         cause = _waited_for_silent_broker(failover, events)
     elif wait.verb != "write":
         return  # a consumer may have been busy
@@ -261,7 +260,7 @@ def _reconnected_late(failover: _Failover, requests: Sequence[LogEntry], events:
     Example: broker 2 is killed and restarted, and then takes over from broker 1. It hears from the client 5 s later.
     """
     leader = failover.leader
-    if not any(fault["broker"] == leader and fault["kind"] not in _SILENT_FAULTS for fault in _broker_faults(events)):
+    if not any(fault["broker"] == leader and not kind_of(fault).is_silent for fault in _broker_faults(events)):
         return None
     contacts_ns = [entry.arrived_ns for entry in failover.requests_during(requests) if entry.broker == leader]
     # Any request proves a connection. Without one, the client was disconnected for the whole failover.

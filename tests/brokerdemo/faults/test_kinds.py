@@ -110,8 +110,6 @@ ACTIONS = {"kill", "pause", "restart"}
 OTHER_LISTS = {
     "cli/__init__.py": "the commands",
     "cli/suggestions.py": "the commands",
-    "testing/certify/judge.py": "a comparison that has yet to use `Kill`",
-    "testing/judge/advice_on_waits.py": "a list that has yet to use `is_silent`",
 }
 
 
