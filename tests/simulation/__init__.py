@@ -20,6 +20,7 @@ place to start reading.
     faults.py, operations.py what goes wrong, and what an operator does meanwhile
     unclean_election.py      the operation that gives up records on purpose, in a tenth of the seeds
     deepening_outage.py      the brokers go down one by one, in the quarter of the seeds that is like Kafka
+    file_damage.py           the phase in which files are damaged, in half of the seeds that are not like Kafka
     degradation.py           the phase in which one fault lasts, in a quarter of the seeds
     rare_cases.py            situations that are provoked at the end, in a fifth of the seeds
     impairments.py           the faults that brokers and servers share

@@ -1,8 +1,9 @@
 """The replicas that a broker hosts: their roles, their replication and their logs.
 
 Start with `replica_manager.py`, which opens, leads, follows and deletes replicas as `metadata_watch.py` reads their
-znodes. A follower runs `replica_fetcher.py`, and a leader stores its ISR changes with `isr_writer.py`. The decisions
-are in the sans-IO package `core/replication/`, and the files are written by `storage/`.
+znodes. A follower runs `replica_fetcher.py`, and a leader stores its ISR changes with `isr_writer.py`.
+`log_checker.py` finds damaged logs, and has them repaired. The decisions are in the sans-IO package
+`core/replication/`, and the files are written by `storage/`.
 
 The path of a record with `acks=all`:
 

@@ -1,4 +1,4 @@
-"""Writes ISR changes, log end reports and ready successors to the partitions' state znodes, with compare-and-set.
+"""Writes ISR changes and the other reports of replicas to the partitions' state znodes, with compare-and-set.
 
 * Each write is reported to its replica as written or not written. After a failure the state is read again, and the
   replica then decides what to write next (`replication.partition.WriteStatus`).

@@ -27,6 +27,7 @@ from brokerdemo.broker.znodes import Damage, Repair
 from brokerdemo.kafka.errors import KafkaError
 
 # The scrub gives each log a turn in each round, in which it finishes a small log and continues with a large one.
+# It pauses between rounds only if it has finished all logs.
 ROUND_S = 2.0
 TURN_S = 0.005
 # The share of the time that the scrub may use. It works for `SLICE_S` at a time, as does an inspection.
@@ -82,7 +83,7 @@ class LogChecker:
         unfinished: dict[Replica, Iterator[None]] = {}
         used_s = 0.0
         while True:
-            await trio.sleep(ROUND_S)
+            await trio.sleep(0 if unfinished else ROUND_S)
             earlier, unfinished = unfinished, {}
             for replica in [replica for replica in self._manager.replicas.values() if replica.log.log_end_offset]:
                 steps = earlier.get(replica) or self._steps(replica, replica.log.verify())

@@ -39,7 +39,7 @@ from brokerdemo.kafka.schema import INT64_MAX
 INTERVAL_S = 0.5
 STEPS_S = 0.001
 PAUSE_S = 0.002
-# How long to wait before retrying a log whose compaction failed because of corruption or a disk error.
+# How long to wait before retrying a log whose compaction failed because of malformed records or a disk error.
 RETRY_S = 60.0
 # About 60 MB of memory. If a log has more keys, the next pass continues with the rest.
 KEYS_MAX = 500_000

@@ -8,7 +8,7 @@ keeps following the leader.
 Each replica compacts its own log, so a mixture of two compacted logs could have a key without its tombstone. A
 compacted log is therefore copied entirely from one replica, if one is whole.
 
-Kafka counterpart: none. See Alagappan et al., "Protocol-Aware Recovery for Consensus-Based Storage" (FAST 2018).
+Kafka counterpart: none.
 """
 
 from collections.abc import Awaitable, Callable

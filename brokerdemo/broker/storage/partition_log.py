@@ -697,12 +697,14 @@ class PartitionLog:
         if not self.log_end_offset:
             return
         self.restore_small_files()
+        yield
         offset = 0
         while offset < self.log_end_offset:
             segment, end_offset = self._segments.holding(max(offset, self.first_offset))
             if self._producers.aborted.restore_one(segment.base_offset, end_offset):
                 self.facts.note_rebuilt(segment.transaction_index_path)
             yield from segment.verify()
+            yield
             if segment is self._segments.last:
                 return
             offset = end_offset
