@@ -162,6 +162,7 @@ bench: $(STAMP)  ## measure docs/performance.md, and compare with Apache's serve
 	$(BIN)/brokerdemo scenario run bench/prober.py
 	$(BIN)/python -m bench.dashboard
 	$(BIN)/python -m bench.flush
+	$(BIN)/python -m bench.damage
 	$(BIN)/python -m bench.latency
 	$(BIN)/python -m bench.request_costs
 	$(BIN)/python -m bench.cluster_scale --svg docs/cluster-scale.svg

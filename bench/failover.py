@@ -139,10 +139,12 @@ def running(
     partitions: int | None = None,
     data: str | None = None,
     session_timeout_ms: int = UpOptions().session_timeout_ms,
+    like_kafka: bool = False,
 ) -> Iterator[Cluster]:
     """Start a cluster with one topic. It stops at the end of the block, or when this process exits or is killed."""
     options = UpOptions(
-        name=f"bench-{os.getpid()}",
+        name=f"bench-{os.getpid()}{'-like-kafka' if like_kafka else ''}",
+        like_kafka=like_kafka,
         brokers=brokers,
         base_port=0,
         topics=(TopicSpec(name=TOPIC, partitions=partitions or brokers, rf=3),),
