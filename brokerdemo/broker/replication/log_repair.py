@@ -80,14 +80,15 @@ class LogRepair:
         If they are the offsets `gives_up`, they become gaps instead.
         """
         log = self._log
-        holes = [*segment.holes for segment in log.damaged_segments]
+        damaged = [segment for segment in log.inactive_segments if segment.holes]
+        holes = [*segment.holes for segment in damaged]
         unavailable = [*await self._copy(hole.offsets, self._peers, None) for hole in holes]
         if unavailable == gives_up:
             self.lost, unavailable = unavailable, []
         try:
             needs_one_source = log.was_compacted and bool(log.missing_offsets) and not unavailable and not self.lost
             if not (needs_one_source and await self._copy_whole_log()):
-                for segment in log.damaged_segments:
+                for segment in damaged:
                     if not any(segment.base_offset <= offsets.start < segment.end_offset for offsets in unavailable):
                         await self._patch(segment)
             if self._copies:

@@ -226,7 +226,9 @@ class ReplicaManager:
         checkpointed = self._checkpointed.get(
             (topic, number, topic_id), self._checkpointed.get((topic, number, b""), 0)
         )
-        high_watermark = max(min(checkpointed, end), log.log_start_offset)
+        # A hole whose leader epochs are unknown may have to be truncated, and copied again.
+        uncertain = [] if log.is_verified else [offsets.start for offsets in log.missing_offsets]
+        high_watermark = max(min(checkpointed, end, *uncertain), log.log_start_offset)
         partition = Partition(
             self.broker_id, replication, high_watermark, end, live=self.metadata.epochs, heard_ms=self.heard_ms
         )

@@ -738,14 +738,13 @@ class PartitionLog:
 
     def inspect(self) -> Iterator[None]:
         """Find the holes of the suspect segments, step by step. The caller must stop after a truncation."""
-        while suspects := [segment for segment in self.damaged_segments if segment.suspect_offsets]:
-            if suspects[0] is self._segments.last:
-                self._roll_damaged()
-                continue
-            for _ in suspects[0].inspect():
+        if self._segments.last.is_damaged:
+            self._roll_damaged()
+        for segment in self.inactive_segments:
+            steps = segment.inspect() if segment.suspect_offsets else iter(())
+            # Retention or compaction may remove the segment meanwhile, and its indexes must not be written again.
+            while self._segments.has(segment) and next(steps, True) is None:
                 yield
-                if suspects[0].base_offset < self.first_offset:
-                    break  # it was deleted meanwhile
 
     def _roll_damaged(self) -> Segment:
         """Return an empty segment to append to, so that the damaged one no longer changes. May raise `OSError`."""

@@ -89,6 +89,9 @@ class Segments:
             expired.append((segment, end_offset))
         return expired
 
+    def has(self, segment: Segment) -> bool:
+        return segment.base_offset >= self.start_offset and self.holding(segment.base_offset)[0] is segment
+
     def holding(self, offset: int) -> tuple[Segment, int]:
         """Return the segment that contains `offset`, and its end offset."""
         if offset >= self.last.base_offset:
