@@ -79,9 +79,8 @@ def main(argv: list[str] | None = None) -> int:
                 ratios = [unverified_s / verified_s for unverified_s, verified_s in times_s]
                 print(f"throughput with verification, records of {record_bytes} bytes: {spread(ratios, 2)}")
         full_ms = [restart_ms(verifying) for _ in range(rounds)]
-        print(
-            f"time of a restart, with the records and without: {statistics.median(full_ms) / statistics.median(empty_ms):.2f}"
-        )
+        ratio = statistics.median(full_ms) / statistics.median(empty_ms)
+        print(f"time of a restart with the records, relative to one without: {ratio:.2f}")
         found_s, repaired_s = repair_s(verifying, f"of-{RECORD_BYTES[0]}")
         megabytes = records * RECORD_BYTES[0] / 1e6
         print(f"a log of {megabytes:.0f} MB: damage found after {found_s:.1f} s, repaired {repaired_s:.1f} s later")
