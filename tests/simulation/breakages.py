@@ -104,7 +104,9 @@ BREAKAGES = {
         also=Breakage(
             "brokerdemo.broker.storage.partition_log",
             {
-                "(self.log_start_offset)\n        self._save()": "(self.log_start_offset)",
+                "\n        self.producers.forget_transactions_before(self.log_start_offset)\n        self._save()": (
+                    "\n        self.producers.forget_transactions_before(self.log_start_offset)"
+                ),
                 "log.producers.forget_transactions_before(log.log_start_offset)": "pass",
             },
         ),

@@ -82,14 +82,14 @@ class FileDamage(Observer):
                 if log.damaged_segments or log.facts.rebuilt:
                     yield f"{broker.name} has not repaired {log.name}"
                 for segment, _ in log._segments if log.directory in remembered else ():
-                    if segment._damaged_indexes() or any(isinstance(part, Hole) for part in segment._scan()):
+                    if segment.indexes.damaged_paths() or any(isinstance(part, Hole) for part in segment._scan()):
                         yield f"{broker.name} has not found the damage of {segment.path}"
 
     def check_repaired(self) -> None:
         """Check that the repaired logs are what they should be, and let the other checks read them again."""
-        damaged = set(remembered)
-        remembered.clear()
         for broker in self._cluster.brokers.values():
-            for replica in (each for each in broker.replicas if each.log.directory in damaged):
+            # A log that has moved away is not opened, and is still damaged if its partition returns.
+            for replica in [each for each in broker.replicas if each.log.directory in remembered]:
+                del remembered[replica.log.directory]
                 for problem in problems_of_replica(replica, self._logs[replica.key]):
                     kernel.fail(f"{broker.name} {problem}")

@@ -38,8 +38,11 @@ from brokerdemo.broker.storage.log_directory import (
     remove_discarded,
     write_offsets,
 )
+from brokerdemo.broker.storage.log_validator import LogSettings
+from brokerdemo.broker.storage.partition_log import PartitionLog
 from brokerdemo.broker.znode_value import ZnodeValueError
 from brokerdemo.broker.znodes import THIS_REGISTRATION
+from brokerdemo.kafka.errors import KafkaError
 from coordination.durable_file import replace_file
 
 LAST_RUN_FILE = "last-run.json"
@@ -181,6 +184,19 @@ class DataDirectory:
         if short_logs:
             # last, because the old file is the evidence of the loss
             write_offsets(str(self._path / HIGH_WATERMARKS), checkpoint)
+        self._summarise_logs()
+
+    def _summarise_logs(self) -> None:
+        """Open each log that has no summary, as after a power cut or an upgrade, so that it gets one.
+
+        That reads the whole log, which must not happen in the event loop of a registered broker.
+        """
+        for directory in power_cuts.log_directories(self._path):
+            files = LogDirectory(str(directory), b"")
+            if not os.path.exists(files.summary_path) and (topic_id := files.stored_topic_id()) is not None:
+                topic, _, number = directory.name.rpartition("-")
+                with suppress(KafkaError):  # the replica manager meets the same error, and reports it
+                    PartitionLog.open(self._path, topic, int(number), topic_id, LogSettings()).close()
 
     def _check_high_watermarks(self) -> tuple[dict[tuple[str, int, bytes], int], list[str]]:
         """Return the high watermark checkpoint, capped at each log's end, and the names of the logs that were short."""

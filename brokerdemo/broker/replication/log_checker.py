@@ -14,6 +14,7 @@ those offsets, until a replica with them returns or an operator gives them up wi
 Kafka counterpart: none. With `--like-kafka` there is no scrub, so that a damaged batch can reach a consumer.
 """
 
+import errno
 import os
 import time
 from collections.abc import Callable, Iterator
@@ -70,17 +71,29 @@ class LogChecker:
     def _is_open(self, replica: Replica) -> bool:
         return self._manager.replicas.get(replica.where) is replica and not replica.log.files.rejection
 
-    def _steps(self, replica: Replica, steps: Iterator[None]) -> Iterator[None]:
-        """Run `steps` for as long as the log is open and not truncated. A disk error stops the broker."""
-        truncations = replica.log.truncations
-        with suppress(KafkaError, StopIteration), replica.log.files.storage_errors():
-            while self._is_open(replica) and replica.log.truncations == truncations:
-                yield next(steps)
+    def _steps(self, replica: Replica, steps: Iterator[None]) -> Iterator[bool]:
+        """Run `steps` for as long as the log is open and not truncated. Yield after each whether it was the last.
+
+        A disk error stops the broker. A lack of file descriptors, which clients can cause, only ends the steps.
+        """
+        log = replica.log
+        truncations = log.truncations
+        try:
+            while self._is_open(replica) and log.truncations == truncations:
+                next(steps)
+                yield False
+        except StopIteration:
+            yield True
+        except OSError as error:
+            if error.errno not in (errno.EMFILE, errno.ENFILE):
+                log.files.failure(error)
+        except KafkaError:
+            pass  # the log has reported it
 
     # --- finding damage
 
     async def _scrub(self) -> None:
-        unfinished: dict[Replica, Iterator[None]] = {}
+        unfinished: dict[Replica, Iterator[bool]] = {}
         used_s = 0.0
         while True:
             await trio.sleep(0 if unfinished else ROUND_S)
@@ -99,13 +112,16 @@ class LogChecker:
                         break
                     began_s = time.perf_counter()
 
-    async def _run_steps(self, replica: Replica, steps: Iterator[None]) -> None:
-        """Run `steps` at full speed, but let the broker serve between them."""
+    async def _run_steps(self, replica: Replica, steps: Iterator[None]) -> bool:
+        """Run `steps` at full speed, but let the broker serve between them. Return False if they ended early."""
         began_s = time.perf_counter()
-        for _ in self._steps(replica, steps):
+        for is_last in self._steps(replica, steps):
+            if is_last:
+                return True
             if time.perf_counter() - began_s > SLICE_S:
                 await trio.sleep(SLICE_S / 10)
                 began_s = time.perf_counter()
+        return False
 
     # --- dealing with it
 
@@ -119,7 +135,7 @@ class LogChecker:
             if log.damaged_segments and (damage.known is None or await self._may_repair(replica)):
                 repairs.append(LogRepair(self._manager, replica, ask))
                 await self._repair(replica, repairs[-1])
-            if log.damaged_segments:
+            if log.damaged_segments or _is_due(replica):
                 await self._pause(replica, max(pause_s, RETRY_FACTOR * (trio.current_time() - began_s)))
                 pause_s = min(2 * pause_s, RETRY_MAX_S)
             elif damage.known is not None:
@@ -131,10 +147,9 @@ class LogChecker:
     async def _inspect(self, replica: Replica) -> None:
         """Find out which offsets the log lacks, and report them and the files that were rebuilt."""
         log, partition = replica.log, replica.partition
-        assignment, truncations = partition.assignment, log.truncations
-        if is_due := _is_due(replica):
-            await self._run_steps(replica, log.verify())
-        await self._run_steps(replica, log.inspect())
+        assignment = partition.assignment
+        is_checked = _is_due(replica) and await self._run_steps(replica, log.verify())
+        is_checked &= await self._run_steps(replica, log.inspect())
         if not self._is_open(replica):
             return
         if rebuilt := sorted(set(log.facts.rebuilt)):
@@ -144,7 +159,7 @@ class LogChecker:
         missing = log.missing_offsets
         if missing and partition.damage.note(missing):
             self._emit_damaged(replica, [os.path.basename(each.path) for each in log.damaged_segments], missing)
-        if is_due and log.truncations == truncations:
+        if is_checked:
             partition.damage.checked_under = assignment
         self._changed(replica)
 

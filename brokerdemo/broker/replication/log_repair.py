@@ -98,7 +98,8 @@ class LogRepair:
         return unavailable
 
     async def _copy_whole_log(self) -> bool:
-        """Copy all inactive segments from the first replica that has them. Return False if none has."""
+        """Copy all segments from the first replica that has them. Return False if none has."""
+        self._log.roll()  # the active segment may be a copy of compacted records too
         # The damaged ones are replaced last, so that a crash leaves a log that is repaired again.
         segments = sorted(self._log.inactive_segments, key=lambda segment: segment.is_damaged)
         for peer in self._peers:

@@ -36,6 +36,9 @@ def _read(replica: Replica | None, asked: FetchPartition, room_bytes: int) -> Pa
         return data
     log, max_bytes = replica.log, min(asked.partition_max_bytes, room_bytes)
     data.high_watermark, data.log_start_offset = replica.partition.high_watermark, log.log_start_offset
+    if asked.fetch_offset < log.log_start_offset:
+        data.error_code = ErrorCode.OFFSET_OUT_OF_RANGE
+        return data
     try:
         data.records = log.read(asked.fetch_offset, max_bytes, log.log_end_offset, room_bytes > 0) or b""
     except DamagedLogError as damage:

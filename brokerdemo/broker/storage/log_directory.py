@@ -77,13 +77,14 @@ class LogDirectory:
         os.makedirs(self.path, mode=0o700, exist_ok=True)
         write_topic_id(self.metadata_path, self.topic_id)
 
-    def write_epochs(self, entries: list[EpochStart]) -> None:
-        """Write the leader epoch checkpoint if it has changed. Create the directory first if it is incomplete."""
+    def write_epochs(self, entries: list[EpochStart]) -> bool:
+        """Write the leader epoch checkpoint and return True, if it has changed. Complete the directory first."""
         if entries == self.written_epochs:
-            return
+            return False
         if not os.path.exists(self.metadata_path):
             self.make()
         self.replace_epochs(entries)
+        return True
 
     def replace_epochs(self, entries: list[EpochStart]) -> None:
         content = _encode_lines([f"{epoch} {start_offset}" for epoch, start_offset in entries])
@@ -97,6 +98,24 @@ class LogDirectory:
             return None
         self.epochs_checksum = checksum
         return [EpochStart(int(epoch), int(start_offset)) for epoch, start_offset in _decode_lines(content)]
+
+    def restore(self, epochs: list[EpochStart], offsets: Mapping[str, int]) -> list[str]:
+        """Write the topic id, the epochs and the checkpoints of `offsets` where they are damaged, and return the paths.
+
+        `epochs` are used only if the checkpoint's content is unknown. A missing checkpoint stands for the offset 0.
+        """
+        rebuilt = []
+        if read_topic_id(self.metadata_path) != self.topic_id:
+            self.make()
+            rebuilt.append(self.metadata_path)
+        if (epochs and not self.written_epochs) or self.read_epochs(self.epochs_checksum) is None:
+            self.replace_epochs(self.written_epochs or epochs)
+            rebuilt.append(self.epochs_path)
+        for path, offset in offsets.items():
+            if stored_offset(path) is None and (offset or path == self.clean_path or os.path.exists(path)):
+                write_offset(path, offset)
+                rebuilt.append(path)
+        return rebuilt
 
     def stored_topic_id(self) -> bytes | None:
         """Return the id of the topic that the files belong to, or None if none of them has it."""

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from brokerdemo.broker.core.replication.leader_epochs import LeaderEpochs
 from brokerdemo.broker.storage.checksums import LogSummary
-from brokerdemo.broker.storage.log_directory import LogDirectory, is_log_file, stored_offset, topic_id_text
+from brokerdemo.broker.storage.log_directory import LogDirectory, is_log_file, read_offset, stored_offset, topic_id_text
 from brokerdemo.broker.storage.producer_snapshots import StoredProducers, checksum_of
 from brokerdemo.broker.storage.segment import CLEANED, REPAIRED, SWAP, LogFacts, Segment
 from brokerdemo.broker.storage.segments import Segments, finish_replacement
@@ -62,7 +62,7 @@ def load(files: LogDirectory, facts: LogFacts) -> LoadedLog | None:
         facts.leader_epochs, files.written_epochs = LeaderEpochs(epochs), epochs
     segments = Segments([Segment(files.path, offset, size, facts) for offset, size in sorted(sizes.items())])
     deleted = segments.remove_before(start_offset)
-    cut_bytes = _recover_end(segments, summary.end_offset if summary else 0)
+    cut_bytes = _recover_end(segments, summary, read_offset(files.recovery_point_path))
 
     producers = StoredProducers(files.path, snapshots)
     producers.aborted.read([segment.base_offset for segment, _ in segments])
@@ -97,10 +97,10 @@ def _add_missing_start(files: LogDirectory, summary: LogSummary | None, sizes: d
     return start_offset
 
 
-def _recover_end(segments: Segments, known_end_offset: int) -> int:
+def _recover_end(segments: Segments, summary: LogSummary | None, recovery_point: int) -> int:
     """Find the end of the log, and return the size of the torn tail that was removed."""
     last = segments.last
-    last.recover(known_end_offset)
+    last.recover(summary.end_offset if summary else recovery_point, has_recorded_gaps=summary is not None)
     segments.end_offset = last.end_offset
     if not last.holes:
         return last.cut_behind_end()

@@ -40,8 +40,6 @@ from brokerdemo.broker.storage.checksums import UNKNOWN_CHECKSUM, LogSummary
 from brokerdemo.broker.storage.log_directory import (
     LogDirectory,
     read_offset,
-    read_topic_id,
-    stored_offset,
     write_offset,
 )
 from brokerdemo.broker.storage.log_loader import load, rebuild_from_batches
@@ -319,7 +317,8 @@ class PartitionLog:
         try:
             if segment.is_open and not segment.accepts_appends():
                 segment = self._roll_damaged()
-            self.files.write_epochs(self.leader_epochs.entries)
+            if self.files.write_epochs(self.leader_epochs.entries):
+                self._write_summary()
             if segment.size_bytes and self._must_roll(segment, size, headers[-1][0]):
                 self._sync_first_name()
                 segment = self._roll()
@@ -329,7 +328,7 @@ class PartitionLog:
             if isinstance(error, UnfinishedWriteError):
                 self.files.rejection = str(failure)
             raise failure from error
-        file_bytes, gaps = segment.size_bytes + size, segment.gap_count
+        file_bytes, gaps = segment.size_bytes + size, len(segment.indexes.gaps)
         for header, marker in headers:
             segment.note(header)
             self._producers.note(header, marker)
@@ -338,7 +337,7 @@ class PartitionLog:
         self._unsaved_batches += len(headers)
         unsaved_bytes = segment.size_bytes - self._unsaved_from
         much = self._unsaved_batches >= _UNSAVED_BATCHES_MAX or unsaved_bytes >= _UNSAVED_BYTES_MAX
-        if segment.gap_count > gaps or (much and self._unsaved_batches >= len(self.producers.producers)):
+        if len(segment.indexes.gaps) > gaps or (much and self._unsaved_batches >= len(self.producers.producers)):
             self._save()
         self._write_summary()
 
@@ -714,25 +713,15 @@ class PartitionLog:
 
         With `is_expected`, such a file counts as damaged. May raise `OSError`.
         """
-        files, rebuilt = self.files, []
-        if read_topic_id(files.metadata_path) != files.topic_id:
-            files.make()
-            rebuilt.append(files.metadata_path)
-        is_written = files.written_epochs or not self.size_bytes
-        if not is_written or files.read_epochs(files.epochs_checksum) is None:
-            files.replace_epochs(files.written_epochs or self.leader_epochs.entries)
-            rebuilt.append(files.epochs_path)
-        for path, offset, must_exist in (
-            (files.start_path, self._start.offset, self._start.offset > 0),
-            (files.clean_path, self.clean_offset, self.was_compacted),
-            (files.recovery_point_path, self.flushed_offset, self.flushed_offset > 0),
-        ):
-            if stored_offset(path) is None and (must_exist or os.path.exists(path)):
-                write_offset(path, offset)
-                rebuilt.append(path)
-        if LogSummary.read(files.summary_path) is None:
+        files = self.files
+        offsets = {files.start_path: self._start.offset, files.recovery_point_path: self.flushed_offset}
+        if self.was_compacted:
+            offsets[files.clean_path] = self.clean_offset
+        rebuilt = files.restore(self.leader_epochs.entries if self.size_bytes else [], offsets)
+        if (summary := LogSummary.read(files.summary_path)) is None:
             rebuilt.append(files.summary_path)
-        self._write_summary()
+        if summary != self._summary():
+            self._write_summary()
         for path in rebuilt if is_expected else ():
             self.facts.note_rebuilt(path)
 
@@ -774,9 +763,6 @@ class PartitionLog:
                 for part in parts if len(parts) > 1 else ():
                     self._producers.aborted.write_one(part.base_offset, part.end_offset)
             sync_files([self.directory])
-            if not self._producers.is_complete:
-                self._producers.replay(self._segments)
-                self.producers.forget_transactions_before(self.log_start_offset)
             if not self.is_verified:
                 without_records = [entry for entry in self.leader_epochs.entries if entry[1] == self.log_end_offset]
                 self.facts.leader_epochs = LeaderEpochs()
@@ -784,6 +770,9 @@ class PartitionLog:
                 for entry in without_records:
                     self.leader_epochs.assign(*entry)
                 self.files.replace_epochs(self.leader_epochs.entries)
+            if not self._producers.is_complete:
+                self._producers.replay(self._segments)
+                self.producers.forget_transactions_before(self.log_start_offset)
         self._save()
         self._write_summary()
         self._assert_invariants()

@@ -209,5 +209,5 @@ def _with_later(segments: list[Segment]) -> Iterator[tuple[Segment, list[Segment
 def _delete(segments: list[Segment]) -> None:
     """Delete segments from last to first, so that an interruption leaves no gap."""
     for segment in reversed(segments):
-        for path in (*segment.index_paths, segment.transaction_index_path, segment.path):
+        for path in (*segment.indexes.paths, segment.transaction_index_path, segment.path):
             Path(path).unlink(missing_ok=True)

@@ -20,9 +20,8 @@ from itertools import takewhile
 
 from brokerdemo.broker.core.replication.leader_epochs import LeaderEpochs
 from brokerdemo.broker.storage.batch_scan import Expected, Hole, Place, Run, runs, runs_and_holes
-from brokerdemo.broker.storage.checksums import SegmentSummary
-from brokerdemo.broker.storage.index import GapIndex, OffsetIndex, TimeIndex
 from brokerdemo.broker.storage.log_file import LogFile, LogSlice
+from brokerdemo.broker.storage.segment_indexes import SegmentIndexes
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.record_batch import (
     HEADER_BYTES,
@@ -41,6 +40,8 @@ INDEX_INTERVAL_BYTES = 4096
 # How many batch positions are cached, since readers usually want the latest batch or the one after their last read.
 _RECENT_BATCHES = 64
 _COPY_BYTES = 1 << 20
+# A read rebuilds the indexes of a smaller segment by itself. That of a larger one would block the event loop.
+_REBUILT_AT_ONCE_BYTES = 1 << 20
 # An index has 32 bits for an offset.
 RELATIVE_OFFSET_MAX = 2**31 - 1
 
@@ -108,7 +109,6 @@ class Segment:
     def __init__(self, directory: str, base_offset: int, size_bytes: int = 0, facts: LogFacts | None = None) -> None:
         stem = f"{directory}/{base_offset:020d}"
         self.path = f"{stem}.log"
-        self.summary_path = f"{stem}.summary"
         self.transaction_index_path = f"{stem}.txnindex"
         self.facts = facts or LogFacts()
         self.base_offset = base_offset
@@ -120,12 +120,7 @@ class Segment:
         self.suspect_offsets: set[int] = set()
         """Where reads have met something unexpected since the last `inspect`."""
         self._max_timestamp_offset = -1
-        self._offset_index = OffsetIndex(f"{stem}.index")
-        self._time_index = TimeIndex(f"{stem}.timeindex")
-        self._gap_index = GapIndex(f"{stem}.gapindex")
-        self._gaps: dict[int, int] = {}  # the gap index, by absolute offsets
-        self._summary: SegmentSummary | None = None  # as it was last written or read
-        self._indexes_loaded = size_bytes == 0
+        self.indexes = SegmentIndexes(stem, base_offset, is_loaded=size_bytes == 0)
         self._indexed_to = 0  # the position of the last batch that has an index entry
         self._recent: dict[int, int] = {}  # the offset at which a batch continues the log -> its position
         self._file: LogFile | None = None
@@ -145,15 +140,6 @@ class Segment:
         self.path = path
 
     @property
-    def _indexes(self) -> tuple[OffsetIndex, TimeIndex, GapIndex]:
-        return self._offset_index, self._time_index, self._gap_index
-
-    @property
-    def index_paths(self) -> tuple[str, ...]:
-        """The files that describe this .log file alone, the summary first. The transaction index has no positions."""
-        return self.summary_path, *(index.path for index in self._indexes)
-
-    @property
     def is_damaged(self) -> bool:
         return bool(self.holes or self.suspect_offsets)
 
@@ -167,10 +153,6 @@ class Segment:
     @property
     def is_open(self) -> bool:
         return self._file is not None
-
-    @property
-    def gap_count(self) -> int:
-        return len(self._gaps)
 
     def accepts_appends(self) -> bool:
         """Return False if the segment is damaged, or something else has deleted its file or changed its length."""
@@ -209,7 +191,7 @@ class Segment:
         if position == 0:
             self.first_timestamp_ms = header.max_timestamp_ms
         elif position - self._indexed_to > INDEX_INTERVAL_BYTES:
-            self._offset_index.add(last - self.base_offset, position)
+            self.indexes.offsets.add(last - self.base_offset, position)
             self._add_time_entry()
             self._indexed_to = position
         self.size_bytes = position + header.batch_length + LENGTH_OVERHEAD_BYTES
@@ -218,8 +200,7 @@ class Segment:
     def skip_to(self, offset: int) -> None:
         """Record that no batch has the offsets from the segment's end to `offset`."""
         if offset > self.end_offset:
-            self._gap_index.add(self.end_offset - self.base_offset, offset - self.base_offset)
-            self._gaps[self.end_offset] = offset
+            self.indexes.add_gap(self.end_offset, offset)
             self.end_offset = offset
 
     def _remember(self, place: Place) -> None:
@@ -229,23 +210,16 @@ class Segment:
 
     def _add_time_entry(self) -> None:
         if self.max_timestamp_ms >= 0:
-            self._time_index.add(self.max_timestamp_ms, self._max_timestamp_offset - self.base_offset)
+            self.indexes.times.add(self.max_timestamp_ms, self._max_timestamp_offset - self.base_offset)
 
     def write_indexes(self) -> None:
         """Write the new index entries and then the summary. After an `OSError`, the next call writes them.
 
         A segment with holes keeps the files that describe it as it should be.
         """
-        if self.holes:
-            return
-        self._add_time_entry()
-        assert self._offset_index.last[1] <= self.size_bytes, "the offset index points into the file"
-        for index in self._indexes:
-            index.write()
-        checksums = tuple(index.checksum for index in self._indexes)
-        summary = SegmentSummary(self.size_bytes, self.end_offset, self.max_timestamp_ms, checksums)
-        summary.write(self.summary_path)
-        self._summary = summary
+        if not self.holes:
+            self._add_time_entry()
+            self.indexes.write(self.size_bytes, self.end_offset, self.max_timestamp_ms)
 
     def close(self) -> None:
         """Finish appending: write the indexes and drop them from memory. They are loaded again on demand.
@@ -260,9 +234,8 @@ class Segment:
 
     def end_at_next(self, base_offset: int) -> None:
         """Make this an inactive segment, which the one at `base_offset` follows and which is loaded on demand."""
-        for index in self._indexes:
-            index.clear()
-        self.end_offset, self._gaps, self._indexes_loaded = base_offset, {}, False
+        self.indexes.unload()
+        self.end_offset = base_offset
 
     def release(self) -> None:
         """Drop the reference to the open file, which is closed once no slice uses it."""
@@ -271,45 +244,51 @@ class Segment:
 
     # --- the end of the file: recovery and truncation
 
-    def recover(self, known_end_offset: int) -> None:
+    def recover(self, known_end_offset: int, *, has_recorded_gaps: bool) -> None:
         """Restore the active segment's state from its summary, and index the intact batches that follow.
 
-        The log is known to reach `known_end_offset`, and to have recorded its gaps up to there. If the intact batches
-        end earlier, the segment still ends there, and has holes.
+        The log is known to reach `known_end_offset`. If the intact batches end earlier, the segment still ends there,
+        and has holes. With `has_recorded_gaps`, any gap before that offset was written to the gap index.
         """
-        summary, file_bytes = SegmentSummary.read(self.summary_path), self.size_bytes
+        indexes, file_bytes = self.indexes, self.size_bytes
+        summary = indexes.stored_summary()
         known_end_offset = max(known_end_offset, summary.end_offset if summary else 0)
         expected = self._expected_of_stored(self.base_offset + RELATIVE_OFFSET_MAX + 1)
-        if self.facts.may_have_gaps or not known_end_offset:
-            expected.unknown_gaps_from = min(expected.unknown_gaps_from, known_end_offset)
-        file = self.create()
-        damaged = self._damaged_indexes() if summary else []
-        self.size_bytes, self._indexes_loaded = 0, True
-        if summary is not None and summary.size_bytes <= file_bytes and self._read_indexes(summary):
-            self.size_bytes, self.end_offset = summary.size_bytes, summary.end_offset
-            self._continue_indexes()
-            with suppress(CorruptBatchError):  # this timestamp only decides when the segment is rolled
-                for _, header in file.headers(0, min(HEADER_BYTES, self.size_bytes)):
-                    self.first_timestamp_ms = header.max_timestamp_ms
+        has_no_gaps = has_recorded_gaps and not os.path.exists(indexes.gap_index.path)
+        if has_no_gaps or expected.unknown_gaps_from > known_end_offset:
+            expected.unknown_gaps_from = known_end_offset
+        file, damaged = self.create(), indexes.damaged_paths() if summary else []
+        self.size_bytes, indexes.is_loaded = 0, True
+        if summary is not None and summary.size_bytes <= file_bytes and indexes.load(summary):
+            self._resume_at(Place(summary.size_bytes, summary.end_offset), file)
+        stored_gaps = len(indexes.gaps)
         for run in runs(file.read, Place(self.size_bytes, self.end_offset), file_bytes, expected):
             for header, _ in batches(run.data):
                 self.note(header)
         if self.end_offset < known_end_offset:
-            self.end_offset, self._gaps = known_end_offset, {**expected.gaps, **self._gaps}
+            self.end_offset, indexes.gaps = known_end_offset, {**expected.gaps, **indexes.gaps}
             finish(self.inspect())
-        elif damaged:
+        elif damaged or len(indexes.gaps) > stored_gaps:
             self.write_indexes()
-            self.facts.note_rebuilt(damaged[0])
+            for path in damaged:
+                self.facts.note_rebuilt(path)
+
+    def _resume_at(self, end: Place, file: LogFile) -> None:
+        self.size_bytes, self.end_offset = end
+        self._continue_indexes()
+        with suppress(CorruptBatchError):  # this timestamp only decides when the segment is rolled
+            for _, header in file.headers(0, min(HEADER_BYTES, self.size_bytes)):
+                self.first_timestamp_ms = header.max_timestamp_ms
 
     def _continue_indexes(self) -> None:
         """Prepare to note the batches that follow the last entries of the indexes."""
-        self.max_timestamp_ms, relative = self._time_index.last
+        self.max_timestamp_ms, relative = self.indexes.times.last
         self._max_timestamp_offset = self.base_offset + relative
-        _, self._indexed_to = self._offset_index.last
+        _, self._indexed_to = self.indexes.offsets.last
 
     def stored_end_offset(self) -> int:
         """Return the offset after the last complete batch in the file, without modifying or verifying it."""
-        summary = SegmentSummary.read(self.summary_path)
+        summary = self.indexes.stored_summary()
         begin, end_offset = 0, self.base_offset
         if summary is not None and summary.size_bytes <= self.size_bytes:
             begin, end_offset = summary.size_bytes, summary.end_offset
@@ -350,10 +329,8 @@ class Segment:
         begin = self._place_before(place.offset)
         kept = [header for header, _ in self._batches_from(begin, place.position)]
         with suppress(FileNotFoundError):
-            os.unlink(self.summary_path)
-        self._offset_index.truncate(begin.position)
-        self._time_index.truncate(self._offset_index.last[0] + 1)
-        self._gap_index.truncate(begin.offset - self.base_offset + 1)
+            os.unlink(self.indexes.summary_path)
+        self.indexes.truncate(*begin)
         self._continue_indexes()
         self.size_bytes, self.end_offset = begin
         for header in kept:
@@ -388,7 +365,7 @@ class Segment:
     def _whole_batches(self, file: LogFile, begin: Place, max_bytes: int, at_least_one: bool) -> int:
         """Return the length of the batches from `begin` on that fit into `max_bytes`."""
         limit = begin.position + max_bytes
-        end = max(begin.position, self._offset_index.last_position(limit))
+        end = max(begin.position, self.indexes.offsets.last_position(limit))
         try:
             for position, header in file.headers(end, self.size_bytes):
                 if position + header.size_bytes > limit and not (at_least_one and position == begin.position):
@@ -424,7 +401,8 @@ class Segment:
         place = self._place_before(offset)
         with suppress(CorruptBatchError):
             for position, header in self.open().headers(place.position, self.size_bytes) if self.size_bytes else ():
-                if header.base_offset != self._gaps.get(place.offset, place.offset) or self.hole_at(place.offset):
+                base_offset = self.indexes.gaps.get(place.offset, place.offset)
+                if header.base_offset != base_offset or self.hole_at(place.offset):
                     break
                 yield place, header
                 place = Place(position + header.size_bytes, header.last_offset + 1)
@@ -466,7 +444,7 @@ class Segment:
             raise DamagedLogError(self.path, offset)
         after_holes = max((hole.end for hole in self.holes if hole.end.offset <= offset), default=None)
         place = after_holes or Place(0, self.base_offset)
-        relative, position = self._offset_index.entry_before(offset - self.base_offset)
+        relative, position = self.indexes.offsets.entry_before(offset - self.base_offset)
         if relative < 0 or position < place.position:
             return place
         with suppress(CorruptBatchError):
@@ -475,14 +453,14 @@ class Segment:
         raise self.suspect(self.base_offset + relative)
 
     def _expected(self) -> Expected:
-        return Expected(self.facts.leader_epochs.entries, self._gaps, self.end_offset)
+        return Expected(self.facts.leader_epochs.entries, self.indexes.gaps, self.end_offset)
 
     # --- timestamps
 
     def offset_before_timestamp(self, timestamp_ms: int) -> int:
         """Return an offset before which every record is older than `timestamp_ms`."""
         self._load_indexes()
-        return self.base_offset + self._time_index.offset_before(timestamp_ms)
+        return self.base_offset + self.indexes.times.offset_before(timestamp_ms)
 
     def max_timestamp_before(self, offset: int) -> int:
         """Return the highest timestamp of the records before `offset`, or -1."""
@@ -490,9 +468,9 @@ class Segment:
             self.confirm()
             return self.max_timestamp_ms
         self._load_indexes()
-        highest_ms, _ = self._time_index.entry_before(offset - self.base_offset)
+        highest_ms, _ = self.indexes.times.entry_before(offset - self.base_offset)
         # The time index has the highest timestamp up to each entry of the offset index.
-        indexed, _ = self._offset_index.entry_before(offset - self.base_offset)
+        indexed, _ = self.indexes.offsets.entry_before(offset - self.base_offset)
         headers = (header for header, _ in self.batches(self.base_offset + indexed + 1))
         earlier = takewhile(lambda header: header.base_offset < offset, headers)
         return max([highest_ms, *(header.max_timestamp_ms for header in earlier)])
@@ -512,7 +490,7 @@ class Segment:
         if self._modified_ms() < timestamp_ms:
             return True
         self._load_indexes()
-        tail = deque(self.batches(self.base_offset + self._offset_index.last[0]), maxlen=1)
+        tail = deque(self.batches(self.base_offset + self.indexes.offsets.last[0]), maxlen=1)
         return all(header.max_timestamp_ms != NO_TIMESTAMP_MS for header, _ in tail)
 
     def _modified_ms(self) -> int:
@@ -523,31 +501,27 @@ class Segment:
 
     def confirm(self) -> None:
         """Raise `DamagedLogError` unless the segment has the size and the end offset that its summary has."""
-        if self._indexes_loaded:
+        indexes = self.indexes
+        if indexes.is_loaded:
             return
-        self._summary = summary = self._summary or SegmentSummary.read(self.summary_path)
+        indexes.summary = summary = indexes.summary or indexes.stored_summary()
         if summary is None:
-            finish(self.inspect())
+            self._rebuild_indexes()
         elif (summary.size_bytes, summary.end_offset) != (self.size_bytes, self.end_offset):
             raise self.suspect(self.base_offset)
         else:
             self.max_timestamp_ms = summary.max_timestamp_ms
 
     def _load_indexes(self) -> None:
-        """Load the indexes of an inactive segment, rebuilding them if they are missing or damaged."""
+        """Load the indexes of an inactive segment. May raise `DamagedLogError`."""
         self.confirm()
-        if not self._indexes_loaded and not (self._summary and self._read_indexes(self._summary)):
-            finish(self.inspect())
-        self._indexes_loaded = True
+        if not self.indexes.is_loaded and not (self.indexes.summary and self.indexes.load(self.indexes.summary)):
+            self._rebuild_indexes()
 
-    def _read_indexes(self, summary: SegmentSummary) -> bool:
-        """Load all indexes. Return False, with none loaded, if one does not match the summary."""
-        if not all(index.read(checksum) for index, checksum in zip(self._indexes, summary.indexes, strict=True)):
-            for index in self._indexes:
-                index.clear()
-            return False
-        self._gaps, self._summary = self._gap_index.absolute(self.base_offset), summary
-        return True
+    def _rebuild_indexes(self) -> None:
+        if self.size_bytes > _REBUILT_AT_ONCE_BYTES:
+            raise self.suspect(self.base_offset)
+        finish(self.inspect())
 
     # --- damage
 
@@ -576,7 +550,7 @@ class Segment:
 
     def verify(self) -> Iterator[None]:
         """Read all files step by step. Leave the segment suspect if they are not what they are known to be."""
-        if self._damaged_indexes() and not self.holes:
+        if self.indexes.damaged_paths() and not self.holes:
             self.suspect(self.base_offset)
             return
         holes = []
@@ -602,10 +576,10 @@ class Segment:
         found.release()
         if found.holes:
             found.max_timestamp_ms = max(found.max_timestamp_ms, self.max_timestamp_ms)
-            found._gaps = {**self._expected_of_stored(self.end_offset).gaps, **found._gaps}
+            found.indexes.gaps = {**self._expected_of_stored(self.end_offset).gaps, **found.indexes.gaps}
             self.facts.was_damaged = True
         else:
-            for path in self._damaged_indexes():
+            for path in self.indexes.damaged_paths():
                 self.facts.note_rebuilt(path)
             found.create()  # a segment that compaction has emptied may have lost its file
             found.release()
@@ -626,21 +600,9 @@ class Segment:
 
     def _expected_of_stored(self, end_offset: int) -> Expected:
         """Return what the batches must match, even if some indexes are damaged."""
-        epochs = self.facts.leader_epochs.entries
-        if self._indexes_loaded:
-            return Expected(epochs, self._gaps, end_offset)
-        summary, gap_index = SegmentSummary.read(self.summary_path), GapIndex(self._gap_index.path)
-        if summary is not None and gap_index.read(summary.indexes[-1]):
-            return Expected(epochs, gap_index.absolute(self.base_offset), end_offset)
-        return Expected(epochs, {}, end_offset, self.base_offset if self.facts.may_have_gaps else INT64_MAX)
-
-    def _damaged_indexes(self) -> list[str]:
-        """Return the paths of the summary and of the indexes that do not have what was written to them."""
-        summary = SegmentSummary.read(self.summary_path)
-        if summary is None:
-            return [self.summary_path] if self._summary or not self._indexes_loaded else []
-        checked = zip(self._indexes, summary.indexes, strict=True)
-        return [index.path for index, checksum in checked if index.stored(checksum) is None]
+        gaps = self.indexes.known_gaps()
+        unknown_from = self.base_offset if gaps is None and self.facts.may_have_gaps else INT64_MAX
+        return Expected(self.facts.leader_epochs.entries, gaps or {}, end_offset, unknown_from)
 
 
 def finish(steps: Iterator[None]) -> None:

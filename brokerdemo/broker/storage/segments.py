@@ -161,7 +161,7 @@ class Segments:
         if is_emptied:
             # The file is replaced in one step, because its name may be all that preserves the log end offset.
             segment.release()
-            _unlink([*segment.index_paths, segment.transaction_index_path])
+            _unlink([*segment.indexes.paths, segment.transaction_index_path])
             replace_file(segment.path, b"", sync=False)
         else:
             segment.truncate(place)
@@ -176,7 +176,7 @@ class Segments:
     def split(self, old: Segment, new: Segment) -> None:
         """Let the synced segment `new` take the place of the end of `old`, which is about to be replaced."""
         assert old.base_offset < new.base_offset < new.end_offset == old.end_offset, "it has the end of the segment"
-        _unlink(new.index_paths)
+        _unlink(new.indexes.paths)
         new.rename(os.path.splitext(new.path)[0])
         old.end_offset = new.base_offset
         self._segments.insert(self._segments.index(old) + 1, new)
@@ -230,7 +230,7 @@ class Segments:
 def delete_segment(segment: Segment) -> None:
     """Delete a segment's files. The indexes go first, so that a crash leaves none for a later segment of this name."""
     segment.release()
-    _unlink([*segment.index_paths, segment.transaction_index_path])
+    _unlink([*segment.indexes.paths, segment.transaction_index_path])
     with suppress(FileNotFoundError):  # a segment in which nothing was written may have no file
         discard(segment.path, f"{os.path.dirname(segment.path)}.{segment.base_offset}")
 
@@ -260,7 +260,7 @@ def finish_replacement(directory: str, name: str) -> None:
 
 def _complete_swap(new: Segment, first: Segment, merged: list[Segment]) -> None:
     """Let the durable .swap segment `new` replace the segment `first`, and the later segments `merged`."""
-    _unlink(first.index_paths)
+    _unlink(first.indexes.paths)
     for segment in merged:
         delete_segment(segment)
     if merged:

@@ -67,6 +67,8 @@ class Wait(enum.Enum):
     """The leader has not read the follower's registration, which tells whether it may have lost records."""
     FOR_SYNC = enum.auto()
     """The leader must sync its log first, because the follower's records may be the only synced ones."""
+    FOR_REPAIR = enum.auto()
+    """The leader does not know the epochs of its damaged batches, and the follower may have their only copies."""
 
 
 class Log(Protocol):
@@ -74,6 +76,7 @@ class Log(Protocol):
 
     was_compacted: bool
     clean_offset: int
+    is_verified: bool
 
     @property
     def leader_epochs(self) -> LeaderEpochs: ...
@@ -125,6 +128,8 @@ def must_discard(partition: Partition, log: Log, received: FollowerFetch | Parti
 
 def _at_leader(partition: Partition, log: Log, fetch: FollowerFetch) -> Discard | Wait | None:
     follower, asked = fetch.follower, fetch.asked
+    if fetch.is_diverging and not log.is_verified:
+        return Wait.FOR_REPAIR
     if fetch.is_diverging:
         # The follower truncates its log, and may find that it must discard it.
         return _wait_for_sync(partition, log) if partition.predates_loss(follower) else None

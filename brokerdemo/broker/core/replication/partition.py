@@ -467,8 +467,11 @@ class Partition:
         remote = self._remotes.get(replica)
         if remote is None:
             return False
-        # A follower that has reached a hole in this log can get nothing more.
-        return remote.log_end_offset >= self.unreplicated_end_offset or self.damage.is_missing(remote.log_end_offset)
+        if remote.log_end_offset >= self.unreplicated_end_offset:
+            return True
+        # A follower that has reached a hole in this log can get nothing more, so the furthest one has to do.
+        furthest = max((each.log_end_offset for b, each in self._remotes.items() if b in self.isr), default=0)
+        return self.damage.is_missing(remote.log_end_offset) and remote.log_end_offset >= furthest
 
     def lacking_unreplicated(self) -> list[int]:
         """Return the leader's in-sync followers whose election could lose a record written without acks=all."""

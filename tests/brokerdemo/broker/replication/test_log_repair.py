@@ -236,6 +236,53 @@ def test_a_cut_in_the_first_records_of_a_compacted_log_is_no_gap(tmp_path: Path)
     assert node.check() == [range(1, 3)]
 
 
+def test_a_damaged_offset_in_the_first_records_of_a_compacted_log_is_no_gap(tmp_path: Path) -> None:
+    node = Node(tmp_path, COMPACTED)
+    for _ in range(5):
+        node.log.append_as_leader(memoryview(build([Record(b"value", b"key")])), 0)
+    with open(node.files[0], "r+b") as file:
+        file.seek(node.log.find(2, 1, 5).position + 6)
+        file.write(b"\x04")
+    node.open()
+    assert (node.check(), node.log.log_end_offset) == ([range(2, 3)], 5)
+
+
+def test_a_gap_that_only_the_recovery_has_seen_is_no_hole_after_the_next_kill(tmp_path: Path) -> None:
+    node = Node(tmp_path, COMPACTED)
+    node.log.append_as_follower(memoryview(build([Record(b"v")], leader_epoch=0)))
+    node.log.mark_compacted()
+    with open(node.files[0], "ab") as file:  # the kill came just after this write
+        file.write(build([Record(b"v")], base_offset=7, leader_epoch=0))
+    for _ in range(2):
+        node.open()
+        assert (node.check(), node.log.log_end_offset) == ([], 8)
+
+
+async def test_a_log_without_summaries_keeps_its_synced_records_after_a_damaged_one(tmp_path: Path) -> None:
+    """Earlier releases wrote no summaries."""
+    whole = filled(tmp_path)
+    node = whole.copy("damaged")
+    node.damage(220)
+    for path in node.files:
+        if path.name.endswith("summary"):
+            path.unlink()
+    node.open()
+    assert len(node.stored()) == len(whole.stored()) - 1
+    assert await node.repair(whole) == []
+    assert node.state() == whole.state()
+
+
+def test_a_read_leaves_the_indexes_of_a_large_segment_to_the_inspection(tmp_path: Path, monkeypatch) -> None:
+    node = filled(tmp_path)
+    expected = node.stored()
+    monkeypatch.setattr("brokerdemo.broker.storage.segment._REBUILT_AT_ONCE_BYTES", 100)
+    node.open()
+    min(path for path in node.files if path.suffix == ".index").unlink()
+    with pytest.raises(DamagedLogError):
+        node.log.read(41, 100, 200)
+    assert (node.check(), node.stored()) == ([], expected)
+
+
 async def test_a_directory_that_is_deleted_under_an_open_log_is_written_again(tmp_path: Path) -> None:
     whole = filled(tmp_path)
     node = whole.copy("damaged")
@@ -304,6 +351,18 @@ async def test_a_repair_from_a_log_that_is_compacted_further_brings_back_no_dele
     assert values(node).keys() == {b"key 2", b"key 3", b"key 4"}
 
 
+async def test_a_repair_from_a_log_that_is_compacted_less_brings_back_no_deleted_key(tmp_path: Path) -> None:
+    peer = Node(tmp_path / "peer", replace(COMPACTED, segment_bytes=100))
+    for key, value in [(b"key", b"old"), (b"key 2", b"v"), (b"key 3", b"v"), (b"key", None), (b"key 4", b"v")]:
+        peer.log.append_as_leader(memoryview(build([Record(value, key)])), 0)
+    stored, node = peer.stored(), Node(tmp_path / "node", replace(COMPACTED, segment_bytes=100))
+    for offset in (1, 2, 4):  # as from a replica that has removed the key and its tombstone
+        node.log.append_as_follower(memoryview(stored[offset]))
+    node.damage(1)
+    assert await node.repair(peer) == []
+    assert values(node).keys() == {b"key 2", b"key 3", b"key 4"}
+
+
 async def test_offsets_that_another_replica_has_deleted_need_no_copy(tmp_path: Path) -> None:
     node = filled(tmp_path)
     peer = node.copy("peer")
@@ -326,10 +385,11 @@ async def test_a_truncation_near_a_hole_ends_the_log_where_the_leader_says(offse
     assert node.state() == whole.state()
 
 
-async def test_a_power_cut_removes_no_synced_record_after_a_damaged_one(tmp_path: Path) -> None:
+@pytest.mark.parametrize("offset", [220, 189], ids=["within an epoch", "at the end of an epoch"])
+async def test_a_power_cut_removes_no_synced_record_after_a_damaged_one(offset: int, tmp_path: Path) -> None:
     whole = filled(tmp_path)
     node = whole.copy("damaged")
-    node.damage(220)
+    node.damage(offset)
     repair_log(Path(node.log.directory))
     node.open()
     assert len(node.stored()) == len(whole.stored()) - 1
@@ -357,7 +417,7 @@ def test_holes_that_a_read_finds_while_it_rebuilds_an_index_are_announced(tmp_pa
     node.damage(start_offset)
     node.log.close()
     node.open()
-    os.unlink(node.log.inactive_segments[0].summary_path)
+    os.unlink(node.log.inactive_segments[0].indexes.summary_path)
     announced = []
     node.log.facts.notify = lambda: announced.extend(node.log.missing_offsets)
     with pytest.raises(DamagedLogError):

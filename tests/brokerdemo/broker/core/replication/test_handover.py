@@ -145,3 +145,11 @@ def test_a_leader_that_exits_keeps_only_the_followers_with_its_unreplicated_reco
         leader.partition.isr_written(change)
     assert (leader.partition.isr, leader.partition.lacking_unreplicated()) == (isr, [])
     assert leader.fetched(2, 11, 3) is None
+
+
+def test_a_damaged_leader_hands_over_to_the_follower_that_has_most() -> None:
+    leader = Leader(2, 3)
+    leader.partition.damage.note([range(10, 12)])
+    leader.fetched(3, 11, -1)
+    assert leader.fetched(2, 10, 1) is None, "it cannot pass the hole, and lacks a record that the other has"
+    assert leader.fetched(3, 11, 600).state.ready_successor == 3

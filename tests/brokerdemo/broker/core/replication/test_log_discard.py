@@ -23,6 +23,7 @@ HEALTHY = {
     "is_compacted": False,
     "was_compacted": False,
     "clean_offset": 0,
+    "is_verified": True,
     "has_gaps": False,
     "last_epoch": 3,
     # The partition. The follower has left the ISR in leader epoch 3 and broker epoch 20, and has restarted since.
@@ -72,6 +73,7 @@ def replica(broker_id: int, case: SimpleNamespace) -> tuple[Partition, SimpleNam
 
 AT_LEADER = [
     ({}, None),
+    ({"is_diverging": True, "is_verified": False}, Wait.FOR_REPAIR),
     ({"fetch_offset": 9}, Discard.BEHIND_LOG_START),
     ({"fetch_offset": 10, "log_start_offset": 15}, None),  # DeleteRecords has left the segment
     ({"fetch_offset": 51, "last_fetched_epoch": -1, "is_in_sync": True}, Discard.BEYOND_LOG_END),
