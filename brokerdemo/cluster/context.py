@@ -23,6 +23,7 @@ from brokerdemo.cluster.cluster_state import ClusterState
 from brokerdemo.cluster.control_socket.verbs import Targets
 from brokerdemo.cluster.coordination_client import CoordinationClient, RemoteBrokers
 from brokerdemo.cluster.copy_watch import CopyWatch
+from brokerdemo.cluster.damage_watch import DamageWatch
 from brokerdemo.cluster.data_directories import DataDirectories, up_arguments
 from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.fault_injection import FaultInjector, InjectorEvent
@@ -46,6 +47,7 @@ from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.event_types import (
     BrokerFenced,
     ControllerResigned,
+    LogDamaged,
     LogRepaired,
     RequestFaultStruck,
     UncleanElection,
@@ -109,6 +111,8 @@ class ClusterContext:
         log.on(RequestFaultStruck, self.request_faults.on_triggered)
         log.on(SettingsEvent, self.rejected_settings.listen)
         log.on(UncleanElection, partial(lost_records.follow_elections, self.brokers, nursery))
+        self.damage_watch = DamageWatch(self.brokers, self.faults, self.coordination, nursery)
+        log.on(LogDamaged, self.damage_watch.on_damage_found)
         log.on(LogRepaired, partial(lost_records.follow_repairs, log))
         log.on(BrokerFenced | ControllerResigned, partial(deletions.record, self.brokers, self.faults))
         self._started_ns = time.monotonic_ns()

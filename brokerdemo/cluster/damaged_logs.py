@@ -9,6 +9,7 @@ from brokerdemo.broker.znodes import Repair
 from brokerdemo.cluster.cluster_state import ClusterState
 from brokerdemo.cluster.replies import DamagedReplica
 from brokerdemo.common.topic_partition import TopicPartition
+from brokerdemo.observe.model.cluster_model import ClusterModel
 from brokerdemo.observe.statements.conditions import grouped
 from brokerdemo.observe.statements.types import PartitionsAre, PartitionState
 from brokerdemo.observe.statements.wording import say
@@ -26,6 +27,16 @@ def reported(state: ClusterState) -> list[DamagedReplica]:
         }
         for key, stored in sorted(state.damaged.items())
         for broker, damage in sorted(stored.damaged.items())
+    ]
+
+
+def undetected(model: ClusterModel) -> list[DamagedReplica]:
+    """Return the injected damage that a broker is going to find. Like Kafka, it would not look for it."""
+    faults = [] if model.state.is_like_kafka else model.unrepaired()
+    logs = ((f.injected["log"], f.log_repair.broker) for f in faults if f.log_repair and not f.log_repair.detected_ns)
+    return [
+        {"partition": log["partition"], "broker": broker, "offsets": log["offsets"], "repair": "undetected"}
+        for log, broker in logs
     ]
 
 

@@ -86,11 +86,12 @@ class FaultInjector:
         for_ms: int | None = None,
         fields: Mapping[Target, FaultCause] = frozendict(),
         as_one: bool = False,
+        earlier: Sequence[BaseEvent] = (),
     ) -> list[Fault]:
         """Send a signal to all targets at once, and return a new fault for each.
 
         `fields` adds details to each target's `fault_injected` event. Pass `t0_ns` to record a fault that has already
-        happened. With `as_one`, the faults are the parts of one fault of a client.
+        happened, and its `earlier` events. With `as_one`, the faults are the parts of one fault of a client.
 
         Raises ClusterError (CONFLICT), without sending any signal, if a target is dead, already paused, or being
         stopped by another command.
@@ -102,6 +103,8 @@ class FaultInjector:
         events = [{**event, **fields.get(event["target"], _NO_DETAILS)} for event in events]
         if for_ms is not None:
             events = [{**event, "for_ms": for_ms} for event in events]
+        if earlier:
+            events = [{**event, "earlier": list(earlier)} for event in events]
         times = []
         for target in targets:
             times.append(time.monotonic_ns() if t0_ns is None else t0_ns)
@@ -225,7 +228,8 @@ class FaultInjector:
             case "process_exited" if event["process"] == self._prober.name:
                 self.unchecked.clear()
             case "fault_healed" if (healed := self._model.faults.get(event["fault"])) and not healed.settled:
-                self._nursery.start_soon(self._report_unnoticed, healed)
+                if healed.log_repair is None:  # otherwise its repair settles it
+                    self._nursery.start_soon(self._report_unnoticed, healed)
             case "disk_failed" if broker := self._brokers.by_id.get(event["broker"]):
                 self.note_unexpected_exit(broker, event["t_ns"], {"exit": {"kind": "disk", "reason": event["reason"]}})
             case "broker_stopping" if broker := self._brokers.by_id.get(event["broker"]):

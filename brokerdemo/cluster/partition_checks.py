@@ -25,7 +25,7 @@ TAKE_OVER_WITHIN_S: Final = 1.0
 QUIET_PAUSES, QUIET_WITHIN_PAUSES = 0.1, 3
 """As multiples of the pause between two reads: for how long nothing must change, and the longest wait for that."""
 
-_OF_FAULTS: Final = {"fault_injected", "fault_healed", "fault_recovered"}
+_OF_FAULTS: Final = {"fault_injected", "fault_healed", "fault_recovered", "log_repaired"}
 """The events after which a check is reported even if its result has not changed."""
 _WITHOUT_CHANGES: Final = {"replica_moves_scheduled", "writes_stalled", "writes_resumed", "process_exited"}
 """The other events that can change the result of a check without changing the state."""

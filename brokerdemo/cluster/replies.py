@@ -144,7 +144,8 @@ class DamagedReplica(TypedDict, closed=True):
     offsets: list[tuple[int, int]]
     """The first and the last offset of each range that it lacks."""
     repair: str
-    """`pending`, `unavailable` if no live replica has the records, or `given_up` after an unclean election."""
+    """`pending`, `unavailable` if no live replica has the records, or `given_up` after an unclean election.
+    Injected damage is `undetected` until the broker finds it."""
 
 
 class ScheduledMove(TypedDict, closed=True):

@@ -99,6 +99,15 @@ class DiskFault(TypedDict):
     """The delay of every write on a slow disk; otherwise 0."""
 
 
+class DamagedLog(TypedDict):
+    """Damage to the target's log of one partition."""
+
+    partition: str
+    files: list[str]
+    offsets: list[tuple[int, int]]
+    """The first and the last offset of each range of damaged records. There is none if only an index is damaged."""
+
+
 class ExitCause(TypedDict):
     """Why a broker stopped itself."""
 
@@ -130,6 +139,8 @@ class FaultDetails(TypedDict, total=False):
     """A sentence that says what the request fault does."""
     damage: str
     """What a kill does to the broker's data: `lose-disk` or `power-cut`."""
+    log: DamagedLog
+    """Present for damage to a log."""
     exit: ExitCause
     """Present if the broker stopped itself because its disk really failed."""
     znode: str
@@ -371,7 +382,8 @@ class FaultIdentity(TypedDict):
     fault: str
     """The id of the fault, such as `f3`."""
     kind: str
-    """`kill`, `pause`, `restart`, `cut`, `slow`, `disk` or `request`; `exit` or `delete` if no command caused it."""
+    """`kill`, `pause`, `restart`, `cut`, `slow`, `disk` or `request`; `exit`, `delete` or `log-damage` if no
+    command caused it."""
     target: int | str
     """A broker id, or the name of a coordination server."""
     for_ms: NotRequired[int]
@@ -392,7 +404,7 @@ class FaultInjected(Stamped, FaultIdentity, TargetRoles, FaultCause):
     counts_acks: NotRequired[bool]
     """Whether the brokers of this host count their acknowledgements, so that a loss causes `records_lost`."""
     earlier: NotRequired[list[Any]]
-    """For a deleted znode: the events between `t_ns` and the moment at which the supervisor learned of the fault."""
+    """For a deleted znode or found damage: the events from `t_ns` until the supervisor learned of the fault."""
 
 
 class StopBegan(Attributable):
@@ -472,7 +484,10 @@ class FaultHealed(Stamped):
 
 
 class FaultUnnoticed(Stamped):
-    """A fault caused no failover: half a session timeout after `fault_healed`, the broker was still not replaced."""
+    """A fault caused no failover: half a session timeout after `fault_healed`, the broker was still not replaced.
+
+    After damage to a log: the damage is gone, although the broker has reported no repair.
+    """
 
     event: Literal["fault_unnoticed"]
     fault: str

@@ -64,13 +64,6 @@ def in_display_order(partitions: Iterable[str]) -> list[str]:
     return sorted(partitions, key=key)
 
 
-def describe_offsets(ranges: Iterable[tuple[int, int]]) -> str:
-    """Word ranges, each given by its first and its last offset, as in `offsets 3 to 7, 12`."""
-    texts = [str(first) if first == last else f"{first} to {last}" for first, last in ranges]
-    text = ", ".join(texts)
-    return f"offset {text}" if text.isdigit() else f"offsets {text}"
-
-
 def describe_given_up(records: Iterable[JSON]) -> list[str]:
     """Return a sentence for each cause of lost records, with the partitions and their offsets."""
     by_cause: dict[str, dict[str, dict[str, None]]] = {}

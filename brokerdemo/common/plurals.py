@@ -29,3 +29,10 @@ def listed(names: Sequence[object], conjunction: str = "and") -> str:
     """Join names as in English: `1, 2 and 3`."""
     *first, last = map(str, names) if names else [""]
     return f"{', '.join(first)} {conjunction} {last}" if first else last
+
+
+def describe_offsets(ranges: Iterable[tuple[int, int]]) -> str:
+    """Word ranges, each given by its first and its last offset, as in `offsets 3 to 7, 12`."""
+    texts = [str(first) if first == last else f"{first} to {last}" for first, last in ranges]
+    text = ", ".join(texts)
+    return f"offset {text}" if text.isdigit() else f"offsets {text}"

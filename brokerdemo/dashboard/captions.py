@@ -51,6 +51,8 @@ _LABELS: Final[Mapping[object, str]] = {
     ReplicaStep.LEFT_ISR: "ISR",
     ReplicaStep.JOINED_ISR: "in sync",
     ReplicaStep.REMOVED: "moved",
+    ReplicaStep.FOUND_DAMAGE: "detected",
+    ReplicaStep.REPAIRED: "repaired",
     WritesStep.ALL_RESUMED: "writes",
 }
 """The labels on the replay's time axis."""

@@ -22,6 +22,7 @@ from brokerdemo.dashboard.record import Record
 from brokerdemo.faults.active import named_clients
 from brokerdemo.faults.kinds import kind_of
 from brokerdemo.observe.broker_stops import cells
+from brokerdemo.observe.fault_chart import stages_of_repair
 from brokerdemo.observe.fault_report import RETURNING, STAGES, FaultReport
 from brokerdemo.observe.model.fault import Fault
 from brokerdemo.observe.statements import answers, measurements
@@ -133,6 +134,8 @@ def _when(ms: float | None) -> str:
 def _moments(reports: Sequence[FaultReport], recovery: t.Recovery, outcome: str) -> list[tuple[str, str]]:
     """Return the name and the time of each moment that the recovery has."""
     moments = []
+    if len(reports) == 1 and "log_repair" in reports[0]:
+        moments += [(stage.label, _when(stage.end_ms)) for stage in stages_of_repair(reports[0])]
     if any(report["moved"] or report["offline"] for report in reports):
         moments.append((SERVING, _when(measurements.stage_ms(reports, "serving"))))
     moments.append(("outcome", outcome) if recovery.verdict in _OUTCOMES else (WRITABLE, _when(recovery.ms)))

@@ -1,4 +1,4 @@
-"""`FaultKind`, which has all that can be asked of a kind of fault, and its three families.
+"""`FaultKind`, which has all that can be asked of a kind of fault, and its families.
 
 An instance is a kind with its parameters, such as a link that is slower by 50 ms. It has no target.
 """
@@ -10,6 +10,7 @@ from typing import Any, ClassVar, Final, NamedTuple, Self
 
 from brokerdemo.common.bounds import Bounds
 from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.common.plurals import describe_offsets
 from brokerdemo.common.process_names import process_name
 
 DELAY: Final = Bounds(1, 60_000, "the delay")
@@ -221,7 +222,7 @@ class FaultKind:
 
 @dataclass(frozen=True, kw_only=True)
 class ProcessFault(FaultKind):
-    """Any fault that is not one of a link or a disk: a signal, an exit, a request fault or a deleted znode."""
+    """Any fault that is not one of a link, a disk or a log: a signal, an exit, a request fault or a deleted znode."""
 
     signal: str = ""
     strike: str = ""
@@ -272,6 +273,24 @@ class LinkFault(FaultKind):
     def concerns_heartbeats(self, target: int | str) -> bool:
         # A target with a name is a coordination server, which is where the heartbeats go.
         return isinstance(target, str) or any(str(peer).startswith("coordination") for peer in self.peers)
+
+
+@dataclass(frozen=True, kw_only=True)
+class LogFault(FaultKind):
+    """Damage to the target's log of one partition. It causes no failover: the broker repairs the log."""
+
+    log: Mapping[str, Any] = frozendict(partition="a partition", files=(), offsets=())
+    """The field `log` of its event."""
+
+    name, state, happens, caption = "damaged log", "damaged", "[has a damaged log|have damaged logs]", "{name} of {who}"
+    is_instant = True
+
+    def _words(self) -> dict[str, object]:
+        offsets, files = self.log["offsets"], ", ".join(self.log["files"])
+        return {"partition": self.log["partition"], "place": describe_offsets(offsets) if offsets else files}
+
+    def concerns_heartbeats(self, target: int | str) -> bool:
+        return False
 
 
 class DiskFault(FaultKind):

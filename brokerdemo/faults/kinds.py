@@ -23,6 +23,7 @@ from brokerdemo.faults.base import (
     Effect,
     FaultKind,
     LinkFault,
+    LogFault,
     ProcessFault,
 )
 from brokerdemo.faults.base import KINDS as KINDS
@@ -261,6 +262,13 @@ class Deletion(ProcessFault):
     key = kind = "delete"
     name, state, caption = "deletion", "deleted", "delete {znode}"
     sentence = "a client deletes {znode}"
+
+
+class FoundDamage(LogFault):
+    """A broker finds damage in a log. Nobody knows when it happened, so the times count from the detection."""
+
+    key = kind = "log-damage"
+    state, sentence = "", "the log of {partition} on {who} turns out to be damaged: {place}"
 
 
 GROUPS: Final = tuple(dict.fromkeys(kind.group for kind in KINDS.values() if kind.group))

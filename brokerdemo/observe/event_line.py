@@ -147,7 +147,7 @@ def _fault(event: ev.FaultInjected) -> str:
         return f"{kind.znode} of {process_name(event['target'])} was deleted"
     if kind.affects_link_or_disk:
         return lasting_fault(event)
-    if "strike" in event:  # a request fault, which may be a kill
+    if "strike" in event or "log" in event:  # a request fault, which may be a kill, or a damaged log
         return kind.describe(event["target"])
     roles = ", ".join(str(role) for role in event.get("roles", ()))
     damage = f" --{event['damage']}" if "damage" in event else ""

@@ -1,4 +1,4 @@
-"""The rows of the chart of one broker's failover. `waterfall` draws them as text and as SVG.
+"""The rows of the chart of one broker's failover or repair. `waterfall` draws them as text and as SVG.
 
 Each stage starts where the previous one ended. A stage that was not observed is marked as such, and a stage that does
 not apply says why.
@@ -51,6 +51,8 @@ def headline(reports: Sequence[FaultReport]) -> str:
     targets = processes_name([report.get("target") for report in reports])
     if clients := named_clients(fault):
         return f"{did} -> {clients} (its links to {targets})"
+    if "log" in fault and len(reports) == 1:
+        return f"{did} -> {targets} ({fault['log']['partition']})"
     roles = roles_of(reports)
     return f"{did} -> {targets}" + (f" ({roles})" if roles else "")
 
@@ -72,6 +74,8 @@ def has_chart(fault: FaultReport) -> bool:
     # A coordination server is a target with a name, and `injected_with` means that one command hit several processes.
     if not isinstance(fault.get("target"), int) or "injected_with" in fault or fault.get("znode") == MASTER:
         return False
+    if "log_repair" in fault:
+        return fault["log_repair"]["gone_ms"] is None
     # The bars would include the effects of the next fault. Example: broker 1 is paused, and before its session has
     # expired, the links of broker 3 are slowed down.
     if following := fault.get("next_fault"):
@@ -88,6 +92,8 @@ def has_chart(fault: FaultReport) -> bool:
 
 def stages_of(fault: FaultReport, recovery: Recovery) -> list[Stage]:
     """Return the rows of a fault's chart."""
+    if "log_repair" in fault:
+        return stages_of_repair(fault)
     stages, start_ms = [], 0.0
     for name in STAGES:
         if name == "first_ack" and not fault.get("probed"):
@@ -102,6 +108,24 @@ def stages_of(fault: FaultReport, recovery: Recovery) -> list[Stage]:
     # `recovery.ms` is None for a fault that is judged by its stages alone, if none of them has a time.
     if recovery.verdict is RecoveryVerdict.RECOVERED and (recovery.ms or 0) > start_ms and not recovery.overlapping:
         stages.append(Stage("writable", start_ms, recovery.ms, WRITABLE))
+    return stages
+
+
+def stages_of_repair(fault: FaultReport) -> list[Stage]:
+    """Return the rows that follow damage to a log. One that has no time yet says `not yet`."""
+    repair, partition = fault["log_repair"], fault["log"]["partition"]
+    how = f"copied from {processes_name(repair['sources'])}; in the ISR" if repair["sources"] else "rebuilt by itself"
+    rows = {
+        "detected": (repair["detected_ms"], f"broker {fault['target']} finds the damage"),
+        "new_leader": (repair["new_leader_ms"], f"broker {repair['new_leader']} serves {partition}"),
+        "repaired": (repair["repaired_ms"], "records are given up" if repair["has_given_up"] else how),
+    }
+    if repair["new_leader"] is None:
+        del rows["new_leader"]
+    stages, start_ms = [], 0.0
+    for name, (end_ms, detail) in rows.items():
+        stages.append(Stage(name, start_ms, end_ms, "not yet" if end_ms is None else detail))
+        start_ms = end_ms or start_ms
     return stages
 
 

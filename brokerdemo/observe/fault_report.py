@@ -67,6 +67,24 @@ class ReplicaMovesReport(TypedDict):
     """Whether the broker was removed, and so cannot return."""
 
 
+class LogRepairReport(TypedDict):
+    """The stages after damage to a log. A time is null if it has not come."""
+
+    detected_ms: float | None
+    """When the broker found the damage. It is 0 if no command caused the damage, because the times count from then."""
+    new_leader: int | None
+    """The broker that took over, if the target led the partition and lacked records."""
+    new_leader_ms: float | None
+    repaired_ms: float | None
+    """When the log was whole, and its replica was in the ISR."""
+    sources: list[int]
+    """The brokers from which records were copied."""
+    has_given_up: bool
+    """Whether an unclean election has given up some of the records."""
+    gone_ms: float | None
+    """When the damage was seen to be gone without a repair, as after retention or the deletion of the replica."""
+
+
 class NextFault(TypedDict):
     """The first fault of the next command, and when it began."""
 
@@ -341,6 +359,8 @@ class FaultReport(FaultIdentity, TargetReport, FailoverReport, ClientReport, Fau
     """Sentences about anything else that is notable."""
     moments: NotRequired[MomentsReport]
     """Absent for a request fault, after which the partitions are not checked."""
+    log_repair: NotRequired[LogRepairReport]
+    """Present for damage to a log, which has these stages instead of `stages_ms`."""
     users: NotRequired[UsersReport]
     """Absent if the cluster has no topic of a user. `acked`, `acked_lost` and `duplicates` are about the prober."""
     lost_brokers: NotRequired[list[int]]

@@ -68,6 +68,12 @@ BUILT_IN: Final[Mapping[str, Metric]] = {
         "that write is acknowledged; the longest wait counts",
         "there is no load, or a write is still pending",
     ),
+    "repair_ms": Metric(
+        "ms",
+        "damage to a log",
+        "the log is whole again, and its replica is in the ISR",
+        f"no log is damaged, or {_ENDS_FIRST}",
+    ),
     # One value for each run.
     "acked_lost": Metric(
         "count", "the load", "all brokers are back; counts acknowledged records that are missing", _READ
@@ -136,6 +142,8 @@ def of_fault(report: JSON) -> dict[str, Value]:
     first_ack_ms, waited_ms = stages.get("first_ack"), fault.get("unavailable_ms")
     values["first_ack_ms"] = _no_first_ack(fault, why) if first_ack_ms is None else first_ack_ms
     values["unavailable_ms"] = _no_wait(fault, why) if waited_ms is None else waited_ms
+    for repair in measurements.repairs([fault]):
+        values["repair_ms"] = wording.say(repair) if repair.ms is None else repair.ms
     return values
 
 

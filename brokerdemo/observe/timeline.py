@@ -225,7 +225,7 @@ def role_of(statement: t.Statement) -> str:
         case t.Recovery(RecoveryVerdict.NOT_RECOVERED) | t.Unwritable() | t.RecordsLost():
             return "bad"
         # Without a time, the verdict confirms nothing: writes are delayed, nothing is judged, or no failover was seen.
-        case t.Recovery(_, ms):
+        case t.Recovery(_, ms) | t.Repaired(ms=ms):
             return "warn" if ms is None else "good"
         # Unlike `RecordsLost`, these records may never have been acknowledged.
         case t.RecordsGivenUp():

@@ -15,7 +15,7 @@ from brokerdemo.observe.fault_chart import Stage
 from brokerdemo.observe.statements.types import PartitionsOut, RecordsLost, Statement
 from brokerdemo.observe.statements.wording import say
 from brokerdemo.observe.timeline import Line, Timeline, role_of, stamp_of
-lazy from brokerdemo.faults.kinds import kind_of
+lazy from brokerdemo.faults.kinds import FoundDamage, kind_of
 
 Paint = Callable[[str, str], str]
 """A function that colours a text for a role: good, bad, warn, accent, strong, dim, or empty for none."""
@@ -24,7 +24,10 @@ STAMP_W, LABEL_W = 10, 11
 BAR_MIN_W, BAR_MAX_W = 11, 44
 
 _NO_BREAK = "\N{NO-BREAK SPACE}"
-_ROLES = {"detected": "warn", "controller": "accent", "reassigned": "accent", "writable": "warn", "delay": "warn"}
+_ROLES = {
+    **dict.fromkeys(("detected", "writable", "delay"), "warn"),
+    **dict.fromkeys(("controller", "reassigned", "new_leader"), "accent"),
+}
 
 
 def _plain(text: str, role: str) -> str:
@@ -93,10 +96,11 @@ def _chart(timeline: Timeline, stages: Sequence[Stage], width: int, paint: Paint
         left = paint(stamp.rjust(STAMP_W), stamp_role or role) + MARGIN + paint(label.ljust(LABEL_W), role)
         return left + bar + MARGIN + paint(cut(detail, detail_w, unicode), detail_role)
 
-    if stages is timeline.stages and (fault := timeline.fault):
-        kind = kind_of(fault)
+    if stages is timeline.stages and (fault := timeline.fault) and not isinstance(kind := kind_of(fault), FoundDamage):
         did = "asked" if kind.is_asked_to_stop else kind.state or kind.name
         process = f"pid {fault['pid']}" if fault.get("pid") else ""
+        if "log" in fault:
+            process = kind.text("{place}", fault["target"])
         yield row(stamp_of(0), did, paint(_tick(unicode).ljust(bar_w), "bad"), process, "dim", "")
     for stage in stages:
         if not stage.applies:
@@ -157,6 +161,7 @@ ROW, LINE = 34, 20
 LIST_LEFT = 155
 TOP = 70
 
+_LOOKS_LIKE = {"new_leader": "reassigned", "repaired": "in_sync"}
 _STYLE = """
   svg { color-scheme: light dark; }
   text { font: 13px ui-monospace, SFMono-Regular, Menlo, Consolas, monospace; fill: #1f2328; }
@@ -248,12 +253,13 @@ def _row(stage: Stage, total_ms: float, y: int) -> list[str]:
     stamp, look = "-", "dim"
     if stage.applies:
         stamp, look = ("?", "bad") if stage.end_ms is None else (f"+{readable_ms(stage.end_ms)}", stage.name)
+        look = _LOOKS_LIKE.get(look, look)
     row = [_text(105, y + 4, stamp, look, anchor="end"), _text(117, y + 4, stage.label.upper(), look)]
     if stage.applies and stage.end_ms is not None and total_ms:
         x = LEFT + PLOT * stage.start_ms / total_ms
         # A very short stage is drawn 2 pixels wide, so that it stays visible.
         width = max(2.0, PLOT * (stage.end_ms - stage.start_ms) / total_ms)
-        row.append(f'<rect class="{stage.name}" x="{x:.1f}" y="{y - 9}" width="{width:.1f}" height="18" rx="2"/>')
+        row.append(f'<rect class="{look}" x="{x:.1f}" y="{y - 9}" width="{width:.1f}" height="18" rx="2"/>')
     return [*row, _text(LEFT + PLOT + 14, y + 4, stage.detail, "dim")]
 
 

@@ -113,7 +113,8 @@ async def _status(context: ClusterContext, *, is_brief: bool) -> Status:
     }
     if copying:
         reply["copying"] = copying
-    if damaged := damaged_logs.reported(state):
+    undetected = [] if context.options.hides_faults else damaged_logs.undetected(model)
+    if damaged := damaged_logs.reported(state) + undetected:
         reply["damaged"] = damaged
     if context.options.hides_faults:
         reply["faults"] = []

@@ -161,8 +161,10 @@ class ClusterModel:
         return update
 
     def _is_awaited(self, change: PartitionChange) -> bool:
-        """Return True if a change can advance a failover."""
+        """Return True if a change can advance a failover or a repair."""
         for fault in self._recovering.values():  # a generator would cost as much as the test
+            if fault.log_repair is not None and fault.log_repair.key == change.key:
+                return True
             if fault.failover.phase is not Phase.DONE and fault.failover.partitions.is_affected_by(change):
                 return True
         return False
@@ -412,6 +414,10 @@ class ClusterModel:
         facts = facts or IncidentFacts(stop.incident, self.state)
         return stop_report_of(stop, self.state, self.outages, partial(self.ongoing_outages, now_ns), now_ns, facts)
 
+    def unrepaired(self) -> list[Fault]:
+        """Return the faults whose damage to a log is still there."""
+        return [fault for fault in self._recovering.values() if fault.log_repair and not fault.log_repair.is_over]
+
     def new_fault_ids(self, count: int) -> list[str]:
         """Return the ids for the faults of the next command."""
         return [f"f{self.fault_count + number}" for number in range(1, count + 1)]
@@ -447,10 +453,9 @@ class ClusterModel:
 
     def may_be_silent(self, broker: int) -> bool:
         """Return True if a broker is fenced, or a fault of it or of a server may be holding up its heartbeats."""
-        # The deletion of a znode delays no heartbeat.
-        faults = [
-            fault for fault in self._recovering.values() if not fault.settled and not is_znode_deletion(fault.injected)
-        ]
+        # Neither the deletion of a znode nor a damaged log delays a heartbeat.
+        unsettled = (fault for fault in self._recovering.values() if not fault.settled and not fault.log_repair)
+        faults = [fault for fault in unsettled if not is_znode_deletion(fault.injected)]
         is_hit = any(fault.target == broker or isinstance(fault.target, str) for fault in faults)
         known = self.state.broker(broker)
         return is_hit or bool(self.state.faults.of(broker)) or known.is_fenced or known.state == "paused"

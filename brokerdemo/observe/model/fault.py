@@ -18,6 +18,7 @@ from brokerdemo.observe.model import stages
 from brokerdemo.observe.model.entities import BrokerChange, Change
 from brokerdemo.observe.model.failover import Failover, Phase
 from brokerdemo.observe.model.incident import Member
+from brokerdemo.observe.model.log_repair import LogRepair
 from brokerdemo.observe.model.state import State
 from brokerdemo.observe.model.target_partitions import ReplicaMoves
 lazy from brokerdemo.faults.kinds import Exit, is_znode_deletion, kind_of
@@ -66,6 +67,8 @@ class Fault(Member):
         self.groups = state.groups_by_partition()
         """The consumer groups when the fault began."""
         self.failover = Failover(injected, state)
+        self.log_repair = LogRepair(injected, state) if "log" in injected else None
+        """For damage to a log, which has these stages instead of those of a failover."""
         self.moments = Moments()
         self.impact = Impact()
         self.replica_moves = ReplicaMoves(self.target)
@@ -75,6 +78,8 @@ class Fault(Member):
 
     def feed(self, event: BaseEvent, changes: Sequence[Change]) -> bool:
         """Process an event and its changes. Return True if it completed a stage or advanced the replica moves."""
+        if self.log_repair is not None:
+            return self._feed_repair(self.log_repair, event, changes)
         failover, has_moved = self.failover, False
         # An event from before the fault can arrive after it, and is not its effect.
         if event["t_ns"] >= self.t0_ns:
@@ -95,11 +100,22 @@ class Fault(Member):
         has_reached_stage = failover.stages.count(None) < stages_before.count(None)
         return has_moved or has_reached_stage
 
+    def _feed_repair(self, repair: LogRepair, event: BaseEvent, changes: Sequence[Change]) -> bool:
+        if self.settled or event["t_ns"] < self.t0_ns:
+            return False
+        before = repair.detected_ns, repair.new_leader
+        repair.apply(event, changes)
+        if repair.is_over:
+            self.failover.phase, self._settled_seq = Phase.DONE, event.get("seq")
+        return repair.is_over or before != (repair.detected_ns, repair.new_leader)
+
     @property
     def over_ns(self) -> float:
         # Nothing measures when the effect of a request fault ends. It gets as long as a write may wait without a stall.
         unmeasured_ns = min(self.t0_ns + STALL_NS, self.next_ns)
         writable_ns = (self.moments.writable_ns or inf) if self.has_moments else unmeasured_ns
+        if self.log_repair is not None:  # damage is in effect until its repair
+            return max(writable_ns, self.log_repair.repaired_ns or self.log_repair.gone_ns or inf)
         # A fault such as a kill is never healed.
         return inf if self.is_lasting else max(writable_ns, self.failover.seen.healed or 0)
 

@@ -1,6 +1,6 @@
 """The rules for what a fault has cost: when clients could write again, and what the prober and groups experienced."""
 
-from brokerdemo.common.durations import NS_PER_MS
+from brokerdemo.common.durations import NEVER_NS, NS_PER_MS
 from brokerdemo.common.event_types import GroupResumed, GroupStoodStill, RecordsChecked
 from brokerdemo.common.moments import STALL_NS
 from brokerdemo.observe.fault_report import GroupImpact
@@ -19,6 +19,8 @@ def needs_load(fault: Fault) -> bool:
 
 def acts_by_ns(fault: Fault) -> int:
     """Return the time by which the fault has had its effect, if it has any. A session ends only after its timeout."""
+    if fault.log_repair is not None and not fault.log_repair.seems_over:
+        return NEVER_NS  # damage acts when it is found
     if fault.failover.phase is Phase.DONE or not may_end_sessions(fault.injected):
         return fault.t0_ns
     timeout_ns = fault.injected.get("session_timeout_ms", 0) * NS_PER_MS

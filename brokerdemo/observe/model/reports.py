@@ -10,6 +10,7 @@ from brokerdemo.common.topic_partition import TopicPartition
 from brokerdemo.observe.fault_report import (
     ClientReport,
     FaultReport,
+    LogRepairReport,
     MomentsReport,
     MovedLeader,
     ProberCheck,
@@ -20,6 +21,7 @@ from brokerdemo.observe.model import remedies
 from brokerdemo.observe.model.failover import Failover
 from brokerdemo.observe.model.fault import Fault
 from brokerdemo.observe.model.injections import details_of
+from brokerdemo.observe.model.log_repair import LogRepair
 from brokerdemo.observe.model.outages import Cause, Outages
 from brokerdemo.observe.model.recovery import later_outages
 from brokerdemo.observe.model.stages import has_handed_over
@@ -117,6 +119,8 @@ def report_of(
         report["awaited_broker"] = awaited
     if check := fault.impact.latest_check:
         report["last_check"] = _prober_check(fault, check)
+    if fault.log_repair is not None:
+        report["log_repair"] = _log_repair(fault.log_repair, fault.t0_ns)
     if fault.impact.given_up:
         report["given_up"] = list(fault.impact.given_up)
     if has_failover and (coordinators := moved_coordinators(fault)):
@@ -170,6 +174,19 @@ def stop_report_of(
     if state.has_user_topics:
         report["users"] = users_report(stop, state, shown, facts)
     return report
+
+
+def _log_repair(repair: LogRepair, t0_ns: int) -> LogRepairReport:
+    takeover, reported = repair.new_leader, repair.last_report
+    return {
+        "detected_ms": ms_since(t0_ns, repair.detected_ns),
+        "new_leader": takeover.after.leader if takeover and takeover.after else None,
+        "new_leader_ms": ms_since(t0_ns, takeover.evidence["t_ns"] if takeover else None),
+        "repaired_ms": ms_since(t0_ns, repair.repaired_ns),
+        "sources": reported["sources"] if reported else [],
+        "has_given_up": bool(reported and reported["given_up"]),
+        "gone_ms": ms_since(t0_ns, repair.gone_ns),
+    }
 
 
 def _moved_leaders(fault: Fault) -> list[MovedLeader]:

@@ -235,6 +235,9 @@ def _of_event(event: BaseEvent, state: State) -> Listed | None:
         return _of_truncation(event, state)
     if is_a(event, ev.LogDiscarded):
         return t.ReplicaChanged((partition_of(event),), event["broker"], ReplicaStep.DISCARDED)
+    if is_a(event, ev.LogDamaged | ev.LogRepaired):
+        of_log = ReplicaStep.FOUND_DAMAGE if event["event"] == "log_damaged" else ReplicaStep.REPAIRED
+        return t.ReplicaChanged((partition_of(event),), event["broker"], of_log)
     if is_a(event, ev.UncleanElection):
         return t.ReplicaChanged((partition_of(event),), event["leader"], ReplicaStep.ELECTED_UNCLEANLY)
     if is_a(event, ev.RecordsGivenUp) and event["records"]:

@@ -185,10 +185,25 @@ def given_up(reports: Reports) -> t.RecordsGivenUp | None:
     return t.RecordsGivenUp(tuple(lost.values())) if lost else None
 
 
+def repairs(reports: Reports) -> Iterator[t.Repaired]:
+    """Yield the state of the repair of each log that these faults have damaged."""
+    for report in (report for report in faults_among(reports) if "log_repair" in report):
+        stages = report["log_repair"]
+        repair = t.Repaired((report["log"]["partition"],), int(report["target"]), "pending", None)
+        if stages["repaired_ms"] is not None:
+            yield repair._replace(state="repaired", ms=_since_first(reports, report, stages["repaired_ms"]))
+        elif stages["gone_ms"] is not None:
+            yield repair._replace(state="gone")
+        else:
+            yield repair._replace(state="undetected") if stages["detected_ms"] is None else repair
+
+
 def pending(reports: Reports) -> Iterator[t.Statement]:
-    """Yield the ongoing outages, the third moment, and the controller's timers for the targets' replicas."""
+    """Yield the ongoing outages, the repairs, the third moment, and the timers for the targets' replicas."""
     yield from of_outages(_outages(reports))
-    if in_sync := replicated(reports):
+    yield from (repaired := [*repairs(reports)])
+    # The end of a repair includes the return to the ISR.
+    if (in_sync := replicated(reports)) and all(repair.ms != in_sync.ms for repair in repaired):
         yield in_sync
     for report in faults_among(reports):
         moves = report.get("replica_moves")
@@ -226,7 +241,8 @@ def notes_of(report: FaultReport) -> Iterator[t.Statement]:
     """Yield the statements for the report's field `notes`."""
     # Example: a pause ends before the session expires. If a broker was lost meanwhile, there was a failover, even if
     # this fault has no stages because something else may have caused the loss.
-    if report["recovered"] and all(ms is None for ms in report["stages_ms"].values()) and not report["lost_brokers"]:
+    has_stages = "log_repair" in report or any(ms is not None for ms in report["stages_ms"].values())
+    if report["recovered"] and not has_stages and not report["lost_brokers"]:
         yield t.Recovery(RecoveryVerdict.NO_FAILOVER)
     if "exit" in report:
         yield t.FaultBegan((report["target"],), report)

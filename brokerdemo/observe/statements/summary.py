@@ -71,7 +71,8 @@ def _is_routine(change: Listed, state: State) -> bool:
         case t.LeaderChanged(names, old, new) if NO_LEADER in (old, new):
             return False  # an offline partition delays the recovery, even if it is an internal one
         # An unclean election can lose acknowledged records, such as the committed offsets of a user's group.
-        case t.ReplicaChanged(step=ReplicaStep.ELECTED_UNCLEANLY):
+        # So can damage.
+        case t.ReplicaChanged(step=ReplicaStep.ELECTED_UNCLEANLY | ReplicaStep.FOUND_DAMAGE | ReplicaStep.REPAIRED):
             return False
         case t.LeaderChanged(names) | t.ReplicaChanged(names) | t.Truncated(names):
             return is_internal(names[0]) and state.has_user_topics

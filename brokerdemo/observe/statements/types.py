@@ -24,7 +24,9 @@ ProcessStep = Enum(
     "STARTED STOPPING EXITED RESUMED REMOVED FENCED UNFENCED RESIGNED DISK_FAILED GAVE_UP_SESSION FOUND_SESSION_ENDED"
     " LISTED UNLISTED ACCEPTS_CLIENTS DISCONNECTED CONNECTED",
 )
-ReplicaStep = Enum("ReplicaStep", "LEADS LEFT_ISR JOINED_ISR ADDED REMOVED DISCARDED ELECTED_UNCLEANLY")
+ReplicaStep = Enum(
+    "ReplicaStep", "LEADS LEFT_ISR JOINED_ISR ADDED REMOVED DISCARDED ELECTED_UNCLEANLY FOUND_DAMAGE REPAIRED"
+)
 WritesStep = Enum("WritesStep", "STOPPED TOO_FEW_IN_SYNC RESUMED ALL_RESUMED")
 
 
@@ -319,6 +321,15 @@ class Replicated(NamedTuple):
     later_faults: Names = ()
 
 
+class Repaired(NamedTuple):
+    """By the supervisor: how far the repair of a broker's damaged log is. `ms` is its end, if it is `repaired`."""
+
+    subjects: Names
+    broker: int
+    state: Literal["undetected", "pending", "repaired", "gone"]
+    ms: float | None
+
+
 class FirstAck(NamedTuple):
     """By the prober: when the last new leader acknowledged a write."""
 
@@ -573,6 +584,7 @@ Measurement = (
     | OutageLasted
     | Recovery
     | Replicated
+    | Repaired
     | FirstAck
     | LongestWait
     | RecordsChecked

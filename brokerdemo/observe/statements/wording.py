@@ -8,13 +8,12 @@ from brokerdemo.common import copy_progress
 from brokerdemo.common.durations import readable_ms
 from brokerdemo.common.events import (
     describe_given_up,
-    describe_offsets,
     describe_rejection,
     in_display_order,
     is_internal,
 )
 from brokerdemo.common.moments import REPLICATED
-from brokerdemo.common.plurals import listed, noun_for, plural, some
+from brokerdemo.common.plurals import describe_offsets, listed, noun_for, plural, some
 from brokerdemo.common.process_names import processes_name
 from brokerdemo.observe.model.entities import NO_LEADER
 from brokerdemo.observe.model.outages import Cause
@@ -60,6 +59,8 @@ _WORDS: Final[Mapping[object, str]] = {
     ReplicaStep.REMOVED: "reassignment: broker {broker} loses its replica of {partitions}",
     ReplicaStep.DISCARDED: "broker {broker} discards its log of {partitions}",
     ReplicaStep.ELECTED_UNCLEANLY: "unclean election of broker {broker} for {partitions}",
+    ReplicaStep.FOUND_DAMAGE: "broker {broker} finds damage in its log of {partitions}",
+    ReplicaStep.REPAIRED: "broker {broker} has repaired its log of {partitions}",
     WritesStep.STOPPED: "{partitions} take[s|] no writes with acks=all",
     WritesStep.TOO_FEW_IN_SYNC: "{partitions} reject[s|] writes with acks=all: ISR too small",
     WritesStep.RESUMED: "{partitions} take[s|] writes again",
@@ -131,6 +132,8 @@ _VOTE_ORDER: Final = {
     "id": "The candidate's history is as long, and its number is higher.",
 }
 _REPAIRS: Final = {
+    "undetected": "the broker has not found the damage yet",
+    "gone": "the damage is gone, without a repair",
     "pending": "its repair is pending",
     "unavailable": "no live replica has those records",
     "given_up": "those records are being given up",
@@ -154,6 +157,8 @@ _TERMS: Final[Mapping[object, str]] = {
     ReplicaStep.ADDED: "A new replica first copies the leader's log, and then joins the ISR.",
     ReplicaStep.REMOVED: "A broker deletes the log of a replica that is no longer assigned to it.",
     ReplicaStep.ELECTED_UNCLEANLY: "Such a leader may lack acknowledged records.",
+    ReplicaStep.FOUND_DAMAGE: "A broker verifies the checksums of what it reads.",
+    ReplicaStep.REPAIRED: "A broker rebuilds an index by itself, and copies records from other replicas.",
     WritesStep.STOPPED: "Such a write needs the leader and every in-sync replica.",
     WritesStep.TOO_FEW_IN_SYNC: "A write with acks=all needs at least min.insync.replicas in-sync replicas.",
     "looking": "Each first votes for itself, and tells the others.",
@@ -408,6 +413,11 @@ def _measurement(measurement: t.Measurement, most: int) -> str:
         case t.Replicated(replicated_ms, later):
             meanwhile = f" ({some(later)} began before that)" if later else ""
             return f"{REPLICATED}: after {readable_ms(replicated_ms or 0)}{meanwhile}"
+        case t.Repaired(names, broker, state, repaired_ms):
+            log = f"the log of {names[0]} on broker {broker}"
+            if repaired_ms is None:
+                return f"{log} is not repaired: {'see `status`' if state == 'pending' else _REPAIRS[state]}"
+            return f"{log} is repaired and in sync after {readable_ms(repaired_ms)}"
         case t.FirstAck(ms):
             return f"the prober's write is acknowledged after {readable_ms(ms)}"
         case t.LongestWait(_, until_ms):

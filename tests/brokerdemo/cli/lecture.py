@@ -23,6 +23,7 @@ from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.dashboard.headline import headline
 from brokerdemo.dashboard.recording import Recording
 from brokerdemo.faults.kinds import KINDS
+from brokerdemo.kafka.record_batch import HEADER_BYTES
 from brokerdemo.observe.statements import conditions
 from brokerdemo.observe.timeline import summary_of, timeline_of
 from tests.brokerdemo.cli.conftest import Cli, stop_all_clusters
@@ -44,6 +45,7 @@ FAULTS = {
     "exit": ["!signal {a} KILL", "!signal {a} TERM"],
     "exit disk": ["!break-disk {a}"],
     "delete": ["zk delete /master", "zk delete /workers/{a}"],
+    "log-damage": ["!damage-log {a}"],
     "restart": ["restart {server}"],
     "cut": [
         "cut {a}",
@@ -170,6 +172,8 @@ class Lecture:
             raise ProcessLookupError(f"broker {broker} has exited")
         if verb == "!signal":
             os.kill(pid, signal.Signals[f"SIG{name}"])
+        elif verb == "!damage-log":
+            self._damage_log(int(broker))
         elif verb == "!break-disk":
             resource.prlimit(pid, resource.RLIMIT_FSIZE, (1, 1))
         else:
@@ -178,6 +182,16 @@ class Lecture:
             (path := self._place.events.with_name("plan.json")).write_text(json.dumps(plan))
             ran = self._cli(f"reassign apply {path} --within 2s")
             assert ran.code != Code.BUG, ran.err
+
+    def _damage_log(self, broker: int) -> None:
+        """Flip a bit in a broker's first record of demo/0, unless that could be the last copy."""
+        (row,) = (listed for listed in self.status["brokers"] if listed["id"] == broker)
+        if "damaged" in self.status or len(self.status["topics"][0]["partitions"][0]["isr"]) < 3:
+            return
+        for path in sorted(Path(row["data_dir"], "demo-0").glob("*.log"))[:1]:
+            with path.open("r+b") as file:
+                if byte := os.pread(file.fileno(), 1, HEADER_BYTES):
+                    os.pwrite(file.fileno(), bytes([byte[0] ^ 1]), HEADER_BYTES)
 
     def _snapshot(self) -> None:
         self._end_background_steps()

@@ -1,6 +1,7 @@
 """What the commands say about a damaged log, and how a user gets past it."""
 
 import json
+import re
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -94,6 +95,7 @@ def test_unavailable_records_are_named_until_an_election_gives_them_up(cli: Cli,
     assert (elected.code, elected.lines) == (0, ["demo/0  goes on without its damaged records"])
     assert "gave up records: demo/0 offsets 1 to 1" in said(elected)
     assert cli(f"reassign apply {plan}").code == 0
+    assert "up to 1 acknowledged record of demo/0 is lost" in cli("timeline f1").lines
     assert cli("consume demo -e").lines == ["first", "third"]
     assert cli("status --check").code == 0
     again = cli("elect --unclean demo/0")
@@ -107,6 +109,37 @@ def await_unavailable() -> None:
         )
 
     trio.run(main)
+
+
+def test_damage_by_hand_has_a_timeline_from_its_detection(cli: Cli) -> None:
+    start(cli, brokers=3, replicas=3)
+    damage_second_record(cli, leader := partition(cli)["leader"])
+    assert cli("consume demo -e").lines == ["first", "second", "third"]
+    await_event(event="fault_recovered", fault="f1")
+    stages = cli("timeline --json").json["log_repair"]
+    assert 0 == stages["detected_ms"] < stages["new_leader_ms"] < stages["repaired_ms"]
+    assert stages["new_leader"] != leader
+    assert re.findall(r" ms  (damaged|[A-Z][A-Z ]+[A-Z]) ", cli("timeline").out) == [
+        "DETECTED",
+        "NEW LEADER",
+        "REPAIRED",
+    ]
+
+
+@pytest.mark.long
+def test_a_backup_ends_the_damage(cli: Cli) -> None:
+    start(cli, brokers=1, replicas=1)
+    (path,) = Path(cli("status --json").json["brokers"][0]["data_dir"], "demo-0").glob("*.log")
+    backup = path.read_bytes()
+    damage_second_record(cli, 1)
+    await_unavailable()
+    assert cli("kill 1 -s TERM --no-wait").code == 0
+    await_event(event="process_exited", broker=1)
+    path.write_bytes(backup)
+    assert cli("restart 1").code == 0
+    await_event(event="fault_recovered", fault="f1")
+    assert cli("consume demo -e").lines == ["first", "second", "third"]
+    assert cli("status --check").code == 0
 
 
 @pytest.mark.long

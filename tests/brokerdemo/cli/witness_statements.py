@@ -29,6 +29,7 @@ from tests.brokerdemo.cli.witness_claims import LATE_S, OUTAGE_S, Sequence
 from tests.brokerdemo.observe.recorded import command_of
 
 COMMANDS = {"exit": "signal|break-disk", "delete": "zk delete|zk set /workers", "request": "on ", "kill": "kill|on "}
+COMMANDS["log-damage"] = "damage-log"
 """The commands that cause each kind of fault, unless the command is named like the kind."""
 DESTRUCTIVE = "--lose-disk|--power-cut|--unclean|--clean|remove"
 DELAYING = "slow|cut|pause|STOP"
@@ -190,7 +191,7 @@ def _came(values, is_new, was_old=None):
 @checks(t.FaultBegan)
 def _(began, seen):
     kind = began.injected["kind"]
-    is_delayed = "strike" in began.injected or kind in ("exit", "delete")
+    is_delayed = "strike" in began.injected or kind in ("exit", "delete", "log-damage")
     return seen.was_typed(COMMANDS.get(kind, kind), math.inf if is_delayed else LATE_S)
 
 
@@ -304,6 +305,8 @@ def _(change, seen):
             case ReplicaStep.ADDED | ReplicaStep.REMOVED:
                 is_member = change.step is ReplicaStep.ADDED
                 return _came(seen.replicas(name), lambda replicas: (change.broker in replicas) == is_member)
+            case ReplicaStep.FOUND_DAMAGE | ReplicaStep.REPAIRED:
+                return seen.was_typed("corrupt|damage-log")
         return any(state["leader"] != change.broker for state in seen.states(name))
 
     return all(map(holds, change.subjects))
@@ -430,6 +433,14 @@ def _(measured, seen):
         any(set(state["isr"]) == set(replicas) for state in then.states(name) for replicas in then.replicas(name))
         for name in then.partitions()
     )
+
+
+@checks(t.Repaired)
+def _(repair, seen):
+    if repair.ms is None:
+        return seen.was_typed("corrupt|damage-log")
+    states = seen.at(repair.ms).states(repair.subjects[0])
+    return any(repair.broker in state["isr"] and str(repair.broker) not in state.get("damaged", ()) for state in states)
 
 
 @checks(t.FirstAck)
@@ -606,6 +617,8 @@ def _(condition, seen):
 @checks(t.PartitionState.MOVE_AWAITS_REPAIR)
 @checks(t.LogDamaged)
 def _(condition, seen):
+    if getattr(condition, "repair", "") == "undetected":
+        return seen.was_typed("corrupt")
     return all(any("damaged" in state for state in seen.states(name)) for name in condition.subjects)
 
 
