@@ -1,18 +1,24 @@
 """The commands `cut`, `slow` and `disk`, and `heal`, which removes their faults and those of `on`."""
 
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Annotated, Any
 
 import typer
 
-from brokerdemo.cli import screen
+from brokerdemo.cli import kill, screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cluster.control_socket import verbs
+from brokerdemo.common.errors import ClusterError
 from brokerdemo.common.process_names import processes_are
 from brokerdemo.faults.active import lasting_fault, without_further_parts
 from brokerdemo.faults.base import DiskFault
 from brokerdemo.faults.kinds import KINDS
 lazy from brokerdemo.cluster.repairs import harmful_leaders, paused_servers
+lazy from brokerdemo.observe.fault_report import FaultReport
+
+REPAIR_WITHIN_MS = 10_000
+"""For how long `disk corrupt` waits for the repair. A broker needs longer to find damage in a large log."""
 
 
 def _target(metavar: str, help_: str) -> Any:
@@ -47,6 +53,7 @@ def add(app: typer.Typer) -> None:
         epilog=opt.examples(
             "brokerdemo disk leader:demo/0 full       # it exits at its next write",
             "brokerdemo disk 2 slow 200ms --for 10s   # add 200 ms to each write",
+            "brokerdemo disk 2 corrupt                # damage a log, time its repair",
         )
     )(disk)
     app.command(epilog=opt.examples("brokerdemo heal", "brokerdemo heal f7"))(heal)
@@ -131,12 +138,27 @@ def disk(
         typer.Argument(metavar="[DELAY]", description="For `slow`: the latency to add to each write, such as 200ms."),
     ] = "",
     for_: For = "",
+    what: Annotated[
+        str,
+        typer.Option(
+            "--what", metavar="PART", description="For `corrupt`: record, index or segment (default: the seed chooses)."
+        ),
+    ] = "",
+    lose_data: Annotated[
+        bool, typer.Option("--lose-data", description="For `corrupt`: damage even the last whole copy of a partition.")
+    ] = False,
     as_json: opt.Json = False,
 ) -> None:
     """Simulate a disk fault, such as a slow or full disk.
 
     A process with a full or failing disk exits at its next write.
     \f
+    `corrupt` takes one running or dead broker. It damages the partition that a target such as `leader:demo/0` names, or
+    else one that has records, preferably of your topics. It flips a bit in a record batch or an index, or fills the
+    beginning of a segment with zeros. `up --seed` makes its choices repeatable. It refuses unless another live broker
+    has a whole replica in sync, and damages only records that such a replica has. It then waits up to 10 s for the
+    repair, except if the broker is not live, and with `--lose-data` or `--like-kafka`.
+
     Before it exits with code 7, a broker logs the error and hands over its leaderships. A coordination server exits
     too, as ZooKeeper does, but is restarted automatically.
 
@@ -145,7 +167,20 @@ def disk(
     unresponsive for three session timeouts, it emits `session_given_up` and stops its heartbeats, so that its session
     expires. It keeps its session if it is the only live broker, or if it is merely short of CPU time.
     """
-    _inject("disk", for_, as_json, targets=target, kind=kind, delay_ms=opt.duration_ms(delay, "DELAY"))
+    parameters = {"delay_ms": opt.duration_ms(delay, "DELAY"), "what": what or None, "lose_data": lose_data or None}
+    _inject("disk", for_, as_json, targets=target, kind=kind, **parameters)
+
+
+def _after_repair(fault: FaultReport, *, may_be_last_copy: bool) -> FaultReport:
+    """Return the report of a damaged log, after waiting for its repair if that is to be expected."""
+    client = opt.client()
+    status = client.call(verbs.status(brief=True))
+    is_live = any(broker["id"] == fault["target"] and broker["state"] == "live" for broker in status["brokers"])
+    if is_live and not status.get("like_kafka") and not may_be_last_copy:
+        recovered = {"event": "fault_recovered", "fault": fault["fault"]}
+        with suppress(ClusterError):  # the report says what is missing
+            client.call(verbs.await_(event=recovered, since=0, within_ms=REPAIR_WITHIN_MS))
+    return client.call(verbs.timeline(fault=fault["fault"]))
 
 
 def _inject(name: str, for_: str, as_json: bool, **arguments: Any) -> None:
@@ -154,8 +189,13 @@ def _inject(name: str, for_: str, as_json: bool, **arguments: Any) -> None:
     faults = reply["faults"]
     if "warning" in reply:
         screen.warn(reply["warning"])
+    if has_damaged_log := any("log" in fault for fault in faults):
+        faults = [_after_repair(fault, may_be_last_copy=bool(arguments["lose_data"])) for fault in faults]
     if as_json:
         screen.emit({"faults": faults}, schema="brokerdemo.faults/1")
+        return
+    if has_damaged_log:
+        kill.show_summary(faults, kill.live_incident(opt.client(), faults[0]["fault"]))
         return
     lines = [f"{fault['fault']}  {lasting_fault(fault)}" for fault in without_further_parts(faults)]
     if faults:  # they share one timeline

@@ -184,6 +184,33 @@ class FailingDisk(DiskFault):
     usual_effect = Effect.SHUTS_DOWN
 
 
+@dataclass(frozen=True, kw_only=True)
+class Corruption(LogFault, DiskFault):
+    """A disk that has silently changed some bytes of a log."""
+
+    what: str = ""
+    """`record`, `index` or `segment`. By default, the seed chooses."""
+    lose_data: bool = False
+    seed: int | None = None
+
+    key, kind, group = "disk corrupt", "corrupt", "corrupt"
+    parameters, example = ("what", "lose_data", "seed"), "brokerdemo disk leader:demo/0 corrupt"
+    summary = "damages a record, an index or a segment of one log, once"
+    sentence = "the log of {partition} on {who} is damaged: {place}"
+    is_lasting = False
+    destroys_records = is_soaked = True
+
+    def check(self) -> None:
+        if self.what not in ("", "record", "index", "segment"):
+            raise ClusterError(Code.USAGE, f"{self.what!r} is not a part of a log", "use record, index or segment")
+        if (type(self.lose_data), type(self.seed or 0)) != (bool, int):
+            raise ClusterError(Code.USAGE, f"{self.key}: lose_data must be a boolean, and seed a whole number")
+
+    @property
+    def slows_records(self) -> bool:
+        return False
+
+
 # --- requests
 
 

@@ -22,6 +22,7 @@ from brokerdemo.cluster.fault_injection import SIGNALS
 from brokerdemo.cluster.lost_records import reporting_losses
 from brokerdemo.cluster.operations.base import Operations
 from brokerdemo.cluster.operations.conditions import not_recovered, wait_recovered
+from brokerdemo.cluster.operations.corruption import corrupt
 from brokerdemo.cluster.operations.status import degraded
 from brokerdemo.cluster.processes.broker_processes import LocalBroker
 from brokerdemo.cluster.processes.fault_table import CLIENTS, is_client_end
@@ -33,7 +34,7 @@ from brokerdemo.common.event_types import FaultCause
 from brokerdemo.common.plurals import some
 from brokerdemo.faults.active import lasting_fault
 from brokerdemo.faults.base import BOTH, IN, OUT, DiskFault, LinkFault
-from brokerdemo.faults.kinds import DAMAGES, Kill, Pause, class_named
+from brokerdemo.faults.kinds import DAMAGES, Corruption, Kill, Pause, class_named
 from brokerdemo.kafka.client_ids import is_internal_client
 from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.observe.model.fault import Fault
@@ -155,6 +156,9 @@ class FaultRequests(Operations):
         match fault:
             case LinkFault():
                 return await _begin_on_links(context, fault, targets, peers, for_ms, one_way=one_way)
+            case Corruption():
+                found, state = await _find_targets(context, targets)
+                return {"faults": _reports(context, [corrupt(context, fault, targets, found, state)])}
             case DiskFault():
                 found, _state = await _find_targets(context, targets)
                 fields = dict.fromkeys(found, cast("FaultCause", fault.details()))

@@ -61,6 +61,7 @@ FAULTS = {
     "disk slow": ["disk {a} slow 5ms", "disk {a} slow 3s", "disk {server} slow 50ms"],
     "disk full": ["disk {a} full"],
     "disk failing": ["disk {a} failing"],
+    "disk corrupt": ["disk {a} corrupt", "disk {a} corrupt --what record"],
     "request": ["on Produce#2:after:drop --topic demo", "on Produce#2:after:kill_broker --topic demo"],
 }
 """The commands for each kind of fault. One that begins with `!` is done to the process from outside."""

@@ -126,6 +126,65 @@ def test_damage_by_hand_has_a_timeline_from_its_detection(cli: Cli) -> None:
     ]
 
 
+def test_corrupt_damages_a_log_and_reports_its_repair_but_spares_the_last_copy(cli: Cli) -> None:
+    start(cli, brokers=2, replicas=2, options="--load 0 --topic empty:1:2")
+    assert "has no records of empty/0" in said(cli("disk leader:empty/0 corrupt"))
+    leader = partition(cli)["leader"]
+    corrupted = cli("disk leader:demo/0 corrupt --what segment")
+    assert re.findall(r"s  (damaged|[A-Z][A-Z ]+[A-Z]) ", corrupted.out) == [
+        "damaged",
+        "DETECTED",
+        "NEW LEADER",
+        "REPAIRED",
+    ]
+    assert "offsets 0 to 2" in corrupted.out
+    assert f"the log of demo/0 on broker {leader} is repaired and in sync after" in said(corrupted)
+    assert cli("status --check").code == 0
+
+    assert cli(f"kill {leader} --no-wait").code == 0
+    refused = cli(f"disk {3 - leader} corrupt")
+    assert (refused.code, "last whole copy of demo/0" in said(refused)) == (4, True)
+    assert cli("consume demo -e").lines == ["first", "second", "third"]
+    assert cli(f"disk {3 - leader} corrupt --what record --lose-data").code == 0
+    assert cli("consume demo -e").code == 6
+    assert cli(f"restart {leader}").code == 0
+    assert cli("consume demo -e").lines == ["first", "second", "third"]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_dead", [False, True], ids=["running", "dead"])
+@pytest.mark.parametrize("what", ["record", "index", "segment"])
+def test_heal_waits_for_the_repair_of_damage_that_is_not_found_yet(cli: Cli, what: str, is_dead: bool) -> None:
+    start(cli, brokers=3, replicas=3, options="--load 20")
+    for _ in range(2):  # an index gets an entry after 4 kB
+        assert cli("produce demo", b"x" * 5000).code == 0
+    assert cli("restart 2").code == 0  # which writes the indexes
+
+    async def main() -> None:
+        cluster = Cluster(AsyncControlClient(select("").socket_path))
+        if is_dead:
+            await cluster.recovered(await cluster.terminate(2))
+        async with cluster.disk(2, "corrupt", what=what) as fault:
+            assert bool(fault.raw["log"]["offsets"]) == (what != "index")
+        await cluster.heal()
+        assert (await cluster.timeline(fault.id))["log_repair"]["detected_ms"] is not None
+        assert (await cluster.recovered(fault)).metrics()["repair_ms"] > 0
+        await cluster.check()
+
+    trio.run(main)
+
+
+@pytest.mark.long
+def test_damage_that_nobody_has_found_counts_against_the_last_copy_until_it_is_gone(cli: Cli) -> None:
+    start(cli, brokers=2, replicas=2, options="--load 0 --like-kafka")
+    assert cli("disk leader:demo/0 corrupt --what record").code == 0
+    assert cli("disk follower:demo/0 corrupt").code == 4
+    assert cli("consume demo -e").code == 6
+    assert cli(f"kill {partition(cli)['leader']} --lose-disk --no-wait").code == 0
+    await_event(event="fault_unnoticed", fault="f1")
+    assert "the damage is gone, without a repair" in said(cli("timeline f1"))
+
+
 @pytest.mark.long
 def test_a_backup_ends_the_damage(cli: Cli) -> None:
     start(cli, brokers=1, replicas=1)

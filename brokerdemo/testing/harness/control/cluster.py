@@ -31,7 +31,7 @@ from brokerdemo.common.durations import parse_ms
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.event_types import RecordsChecked
 from brokerdemo.common.internal_topics import OFFSETS_TOPIC
-from brokerdemo.faults.kinds import Cut, damage_of, kind_of
+from brokerdemo.faults.kinds import Corruption, Cut, damage_of, kind_of
 from brokerdemo.kafka.client.client_config import parse_bootstrap
 from brokerdemo.kafka.client.undo import Journal, Report, Settings
 from brokerdemo.kafka.record_batch import CorruptBatchError
@@ -206,17 +206,29 @@ class Cluster(ClusterObserver):
         delays = {"delay_ms": parse_ms(delay), "jitter_ms": parse_ms(jitter)}
         return self._lasting("slow", target, peers=peer, one_way=one_way, **delays)
 
-    def disk(self, target: int | str, kind: str, delay: str | None = None) -> FaultBlock:
+    def disk(
+        self,
+        target: int | str,
+        kind: str,
+        delay: str | None = None,
+        *,
+        what: str | None = None,
+        lose_data: bool = False,
+    ) -> FaultBlock:
         """Return a context manager that injects a disk fault on entry, yields the `Fault`, and heals it on exit.
 
         A process with a full or failing disk exits at its next write. Start it again with `restart` or `heal`.
+        `"corrupt"` damages one log of a broker on entry, and leaves nothing to heal. `recovered` waits for the repair.
 
         Args:
             target: The broker or coordination server whose disk is affected.
-            kind: `"slow"`, `"full"` or `"failing"`.
+            kind: `"slow"`, `"full"`, `"failing"` or `"corrupt"`.
             delay: The added latency of each write, such as `"200ms"`. Required for `"slow"`, and invalid otherwise.
+            what: For `"corrupt"`: `"record"`, `"index"` or `"segment"`. By default, `random` chooses.
+            lose_data: For `"corrupt"`: damage even the last whole copy of a partition.
         """
-        return self._lasting("disk", target, kind=kind, delay_ms=parse_ms(delay) if delay else None)
+        delay_ms = parse_ms(delay) if delay else None
+        return self._lasting("disk", target, kind=kind, delay_ms=delay_ms, what=what, lose_data=lose_data or None)
 
     def on(
         self, request: str, *, topic: str = "", group: str = "", client: str = "", nth: int = 1, times: int = 1
@@ -280,6 +292,8 @@ class Cluster(ClusterObserver):
         Returns:
             One fault for each affected process. The faults are already in effect.
         """
+        if Corruption.key in (verb, f"{verb} {args.get('kind')}"):
+            args.setdefault("seed", self.random.randrange(1 << 31))
         return await self._inject(verbs.fault(verb, targets=await self._choose(target), **args))
 
     async def end(self, faults: tuple[Fault, ...], *, broker: int | None = None) -> None:
