@@ -4,8 +4,9 @@ from typing import Literal
 
 import trio
 
-from brokerdemo.faults.kinds import KINDS
+from brokerdemo.faults.kinds import KINDS, Corruption
 from brokerdemo.scenario import Cluster, scenario
+from brokerdemo.scenario.declare import without_scrub
 
 CHOICES = {kind.group: kind for kind in KINDS.values() if kind.is_soaked}
 Kind = Literal[*CHOICES]
@@ -18,8 +19,8 @@ async def soak(
     """A random leader is killed, shut down, paused or cut off while a client writes, and then comes back.
 
     Run it with `--for 5m`. The cluster is healed and the records are read back after each fault, so each fault meets a
-    steady cluster that has lived through all the earlier ones. `--vary kinds=kill+power-cut+lose-disk` chooses other
-    kinds, and `--vary quiet_s=5` leaves more time between two faults. On an external cluster, choose among
+    steady cluster that has lived through all the earlier ones. `--vary kinds=power-cut+lose-disk+corrupt` chooses
+    other kinds, and `--vary quiet_s=5` leaves more time between two faults. On an external cluster, choose among
     `kill`, `terminate` and `pause`.
 
     Watch for: a kill or a shutdown costs milliseconds, while a pause or a cut costs the session timeout. No kind loses
@@ -27,7 +28,11 @@ async def soak(
     """
     await trio.sleep(quiet_s)  # healthy time between two faults, and not a wait for an event
     kind = CHOICES[cluster.random.choice(kinds)]()
-    leader = f"leader:demo/{cluster.random.randrange(len(cluster.view.topic('demo')))}"
+    # Only the prober's topic has records to damage.
+    topic = "__prober" if isinstance(kind, Corruption) else "demo"
+    if isinstance(kind, Corruption) and cluster.like_kafka:
+        raise without_scrub("the kind corrupt")
+    leader = f"leader:{topic}/{cluster.random.randrange(len(cluster.view.topic(topic)))}"
     (fault,) = await cluster.begin(kind.key, leader)
     await cluster.writable(fault)
     if kind.pauses:

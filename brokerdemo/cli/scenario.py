@@ -284,7 +284,7 @@ def run(
         external_options.refuse_for_running_cluster(running, kafka_version=kafka_version, like_kafka=like_kafka)
     else:
         scenarios = _with_behaviour(scenarios, kafka_version, like_kafka)
-    variants = _variants(scenarios, experiment.vary or [], running)
+    variants = _applicable(_variants(scenarios, experiment.vary or [], running))
     if dry_run and wanted.external is not None:
         runs = 1 if self_test or wanted.only_run else wanted.repeat
         raise typer.Exit(max(_dry_run(variant, wanted.external, runs, as_json) for variant in variants))
@@ -325,6 +325,16 @@ def _variants(scenarios: list[Scenario], vary: list[str], running: str) -> list[
         return [variant for scenario in scenarios for variant in variants_of(scenario, given, running=running)]
     except ValueError as error:
         raise opt.usage(f"--vary: {error}" if given else str(error), "brokerdemo scenario run --help") from None
+
+
+def _applicable(variants: list[Scenario]) -> list[Scenario]:
+    """Leave out the variants that do not apply with `--like-kafka`, and say so. Raise ClusterError if none is left."""
+    applicable = [variant for variant in variants if not (variant.like_kafka and declare.SCRUB in variant.needs)]
+    for error in (declare.without_scrub(variant.name) for variant in variants if variant not in applicable):
+        if not applicable:
+            raise error
+        screen.warn(f"{error.what}, and is skipped: {error.why}")
+    return applicable
 
 
 def _with_behaviour(scenarios: list[Scenario], kafka_version: str, like_kafka: bool | None) -> list[Scenario]:

@@ -32,6 +32,8 @@ lazy from brokerdemo.testing.harness.control.cluster import Cluster
 
 Story = Callable[Concatenate["Cluster", ...], Awaitable[None]]
 TIMEOUT = "2m"
+SCRUB = "scrub"
+"""The need for brokers that look for damage in their logs."""
 _OWN_ARGUMENTS = (
     *("thresholds", "external_thresholds", "metrics", "accept", "vary"),
     *("repeat", "timeout", "settings", "away", "needs"),
@@ -252,6 +254,7 @@ def scenario(
             `"kill"`, `"terminate"`, `"restart"` and `"pause"` need the user's commands, and `"controller"` needs a
             controller that is a broker. No external cluster has `"network"`, `"disk"`, `"requests"`, `"watch"`,
             `"coordination"`, `"resize"` or `"replica_moves"`. Without an entry, a call is refused when it is made.
+            A scenario that needs the `"scrub"` for damaged logs does not run with `like_kafka`.
         like_kafka: Use the defaults of Apache Kafka 4, also for `session_timeout`, `certificates` and `kafka_version`.
             By default, `scenario run` takes the switch from the environment or brokerdemo.toml.
         vary: Maps names to lists of values, as `--vary` does. The scenario runs with each combination, and pytest
@@ -322,8 +325,14 @@ def scenario(
 
 
 def _check_needs(needs: Collection[str]) -> None:
-    if unknown := [need for need in needs if need not in NEEDS]:
-        raise ValueError(f"needs={unknown[0]!r}: choose from {', '.join(NEEDS)}")
+    if unknown := [need for need in needs if need not in (*NEEDS, SCRUB)]:
+        raise ValueError(f"needs={unknown[0]!r}: choose from {', '.join((*NEEDS, SCRUB))}")
+
+
+def without_scrub(subject: str) -> ClusterError:
+    """Return the error for something that needs brokers to look for damage, if they behave like Kafka."""
+    why = "like Kafka's, the brokers then do not look for damage, so there is no repair to wait for"
+    return ClusterError(Code.SCENARIO_BROKEN, f"{subject} does not apply with --like-kafka", why, "--no-like-kafka")
 
 
 def _check_cluster_arguments(cluster: Mapping[str, Any]) -> None:

@@ -20,8 +20,19 @@ from brokerdemo.scenario.result import Result
 from brokerdemo.scenario.table import MISSING, Column, Row, Table, tables_of
 
 FORMATS: Final = ("svg", "png", "pdf")
-_COLOURS: Final = ("#e69f00", "#cc79a7", "#009e73", "#0072b2", "#56b4e9", "#d55e00", "#f0e442", "#999999", "#7b2fb5")
-"""Okabe and Ito's, which people with a colour vision deficiency can tell apart, and one more."""
+_COLOURS: Final = (
+    "#e69f00",
+    "#cc79a7",
+    "#009e73",
+    "#0072b2",
+    "#56b4e9",
+    "#d55e00",
+    "#f0e442",
+    "#999999",
+    "#7b2fb5",
+    "#6b4226",
+)
+"""Okabe and Ito's, which people with a colour vision deficiency can tell apart, and two more."""
 _INK, _PLAIN = "#15191d", "#b8bec5"
 _WIDTH_IN, _ROW_IN, _PANEL_IN = 9.0, 0.5, 1.05
 _STYLE: Final[dict[Any, Any]] = {

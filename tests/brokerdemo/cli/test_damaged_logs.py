@@ -185,6 +185,19 @@ def test_damage_that_nobody_has_found_counts_against_the_last_copy_until_it_is_g
     assert "the damage is gone, without a repair" in said(cli("timeline f1"))
 
 
+def test_the_scenario_measures_the_repair_and_is_refused_like_kafka(cli: Cli, tmp_path: Path) -> None:
+    refused = cli("scenario run damaged_log --like-kafka")
+    assert (refused.code, "damaged_log does not apply with --like-kafka" in said(refused)) == (11, True)
+    ran = cli(f"scenario run damaged_log --repeat 1 --out {tmp_path} --threshold repair_ms:min>0")
+    assert ran.code == 0, said(ran)
+
+
+@pytest.mark.long
+def test_soak_can_choose_the_fault(cli: Cli, tmp_path: Path) -> None:
+    ran = cli(f"scenario run soak --for 8s --vary kinds=corrupt --out {tmp_path} --threshold repair_ms:min>0")
+    assert ran.code == 0, said(ran)
+
+
 @pytest.mark.long
 def test_a_backup_ends_the_damage(cli: Cli) -> None:
     start(cli, brokers=1, replicas=1)

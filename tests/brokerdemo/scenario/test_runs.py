@@ -570,6 +570,7 @@ def test_built_in_scenarios_load_and_are_documented() -> None:
         "flapping_link",
         "partition_coordination",
         "full_disk",
+        "damaged_log",
         "lost_disk",
         "last_replica_standing",
         "power_cut",
