@@ -49,7 +49,7 @@ from coordination.server.snapshots_and_recovery import (
     tune_collector,
 )
 from coordination.server.tls_socket import load_member_certificates
-from coordination.storage import LogWriteError, MemoryLog, StorageError, TxnSnapLog
+from coordination.storage import DataDamagedError, LogWriteError, MemoryLog, StorageError, TxnSnapLog
 from coordination.zab.learner_handler import CommittedLog
 from coordination.zab.membership import Address
 lazy from coordination.server.admin_server import start_admin_ports
@@ -77,9 +77,10 @@ def run(config: Config, server_log: ServerLog, *, ready_fd: int | None = None) -
         if not isinstance(reason, StorageError):
             raise
         # A write that cannot be made durable stops the server. It has not been acknowledged to any client.
-        server_log.write(
-            "log_write_failed" if isinstance(reason, LogWriteError) else "storage_failed", what=str(reason)
-        )
+        if isinstance(reason, LogWriteError):
+            server_log.write("log_write_failed", what=str(reason))
+        else:
+            server_log.write("storage_failed", what=str(reason), is_damaged=isinstance(reason, DataDamagedError))
         print(reason, file=sys.stderr)
         return EXIT_STORAGE
 

@@ -22,7 +22,7 @@ from coordination.server.group_commit import LogWriter
 from coordination.server.server_config import Config
 from coordination.server.server_log import ServerLog
 from coordination.server.server_stats import StorageStats
-from coordination.storage import SnapshotWriter, StorageError, TxnSnapLog
+from coordination.storage import DataDamagedError, SnapshotWriter, StorageError, TxnSnapLog
 from coordination.storage.errors import repair_command
 from coordination.storage.purge import purge
 from coordination.storage.snapshot import (
@@ -129,7 +129,7 @@ def check_history(store: TxnSnapLog) -> None:
     """
     first_zxid = min((zxid for zxid, _ in store.log.files()), default=0)
     if first_zxid >> 32 > 1 and not snapshot_files(store.directory):
-        raise StorageError(
+        raise DataDamagedError(
             f"{store.directory} has no snapshot, and its log begins at zxid 0x{first_zxid:x}, so earlier writes may be "
             "missing. Restore the snapshot, or empty this member's data directory: the other members have everything."
         )
@@ -159,7 +159,7 @@ def read_epochs(store: TxnSnapLog) -> tuple[int, int]:
         current = log_epoch
         write_epoch(store.directory, CURRENT_EPOCH, current)
     if current > accepted:
-        raise StorageError(
+        raise DataDamagedError(
             f"{store.directory}: currentEpoch is {current} and acceptedEpoch only {accepted}, which is inconsistent. "
             "Restore both files from a copy, or empty this member's data directory: the other members have everything."
         )

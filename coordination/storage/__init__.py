@@ -5,6 +5,7 @@
 """
 
 from coordination.storage.errors import (
+    DataDamagedError,
     DirectoryLockedError,
     LogDamagedError,
     LogWriteError,
@@ -18,6 +19,7 @@ from coordination.storage.txn_log import MemoryLog, TransactionLog, TxnLog
 from coordination.storage.txn_snap_log import Restored, TxnSnapLog
 
 __all__ = [
+    "DataDamagedError",
     "DirectoryLockedError",
     "LogDamagedError",
     "LogWriteError",

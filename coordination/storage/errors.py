@@ -19,7 +19,11 @@ class LogWriteError(StorageError):
         self.errno = errno
 
 
-class LogDamagedError(StorageError):
+class DataDamagedError(StorageError):
+    """The stored files are corrupt or contradict each other. Unlike a failing disk, that does not pass by itself."""
+
+
+class LogDamagedError(DataDamagedError):
     """A log file is corrupt in the middle, so the records after the damage may have been acknowledged.
 
     `path` and `offset` locate the damage. `zxid_before` is the last valid txn before it, and `zxid_after` is the first
@@ -34,7 +38,7 @@ class LogDamagedError(StorageError):
         self.zxid_after = zxid_after
 
 
-class SnapshotDamagedError(StorageError):
+class SnapshotDamagedError(DataDamagedError):
     """A snapshot file is incomplete or fails its checksum. An older snapshot may still be usable."""
 
     def __init__(self, message: str, path: Path) -> None:

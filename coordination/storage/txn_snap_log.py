@@ -24,7 +24,7 @@ from typing import Self
 
 from coordination.durable_file import replace_file, sync_directory
 from coordination.storage.directory_lock import DirectoryLock
-from coordination.storage.errors import LogDamagedError, SnapshotDamagedError, StorageError
+from coordination.storage.errors import DataDamagedError, LogDamagedError, SnapshotDamagedError, StorageError
 from coordination.storage.log_file import Repair, log_files
 from coordination.storage.snapshot import (
     END_OF_NODES,
@@ -203,7 +203,7 @@ class TxnSnapLog:
         else:
             cause = "The log only continues after it"
             advice = "On a member of an ensemble, you can instead empty the data directory, except for myid."
-        raise StorageError(
+        raise DataDamagedError(
             f"{damage} {cause}, so writes up to 0x{zxid:x} are only in it. Restore it from a copy or another member. "
             + advice
         )
@@ -290,13 +290,13 @@ def read_epoch(directory: Path, name: str) -> int | None:
     """Return the epoch in the file `name`, or None if it does not exist. Raises `StorageError` if it is invalid."""
     path = directory / name
     try:
-        text = path.read_text().strip()
+        text = path.read_text(errors="replace").strip()
     except FileNotFoundError:
         return None
-    except (OSError, UnicodeDecodeError) as error:
+    except OSError as error:
         raise StorageError(f"cannot read {path}: {error}. Check the owner and mode of the file.") from error
     if not text.isascii() or not text.isdigit():
-        raise StorageError(
+        raise DataDamagedError(
             f"{path} holds {text[:40]!r}, not an epoch. Restore the file, or empty this member's data directory: the "
             "other members have everything that was committed."
         )

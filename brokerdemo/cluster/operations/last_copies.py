@@ -1,9 +1,10 @@
-"""Keeps `remove` from deleting the last in-sync copy of a partition.
+"""Keeps `remove` from deleting the last in-sync copy of a partition, and `kill` that of the znodes.
 
 A partition is safe if a broker that stays is running and in its ISR. `remove` first moves the other partitions to such
 a broker. It checks again after it has stopped its brokers, because an ISR can shrink at any time.
 """
 
+from collections.abc import Collection
 from contextlib import suppress
 
 import coordination
@@ -64,6 +65,26 @@ async def check_none_left(context: ClusterContext, ids: frozenset[int]) -> None:
         return
     do = f"brokerdemo restart {_listed(ids)}, then run the same command again"
     raise ClusterError(Code.CONFLICT, "the brokers were stopped, but not removed", why, do)
+
+
+def check_znodes_survive(context: ClusterContext, emptied: Collection[str]) -> None:
+    """Raise ClusterError unless the ensemble can restore these coordination servers after they lose their disks."""
+    ensemble = context.ensemble
+    if ensemble is None:
+        raise ClusterError(
+            Code.USAGE,
+            "the only coordination server cannot lose its disk; nothing was killed",
+            "no other server has a copy of the znodes, and the brokers would refuse a service without their topics",
+            "start a cluster with --coordination 3, then: brokerdemo kill coordination:2 --lose-disk",
+        )
+    if not ensemble.can_restore(emptied):
+        left = some(ensemble.holders(emptied)) or "none"
+        raise ClusterError(
+            Code.CONFLICT,
+            f"this could delete the last copy of committed writes in {some(emptied)}; nothing was killed",
+            f"only a majority of the voters is certain to have them all, and those left with their data are: {left}",
+            "brokerdemo status",
+        )
 
 
 def _endangered(context: ClusterContext, state: ClusterState, ids: frozenset[int]) -> list[TopicPartition]:

@@ -2,14 +2,22 @@
 
 Each server runs `coordination serve` with its own data directory and a fixed port, so sessions survive a restart. It
 writes its log to an inherited pipe, plus one line when it is ready for clients. The log lines of an ensemble's members
-about elections are converted to events.
+about elections are converted to events. A server whose data is damaged stays down.
+
+A member that has lost its disk has forgotten the writes that it acknowledged, and could elect a member that lacks them.
+The members therefore run with `db.autocreate=false`, and an empty one has no vote until it has copied a leader's data.
 """
 
 import json
 import os
+import shutil
 import signal
 import time
+from collections.abc import Collection
+from contextlib import suppress
+from functools import cached_property
 from itertools import islice
+from math import inf
 from pathlib import Path
 from typing import Any, NamedTuple, cast
 
@@ -25,6 +33,8 @@ from brokerdemo.common.event_types import ELECTION_EVENTS, CoordinationStarted, 
 from brokerdemo.common.listeners import ALL_ADDRESSES, LOOPBACK
 from coordination.connect_string import host_and_port
 from coordination.ports import unused_ports
+lazy from coordination.storage import StorageError
+lazy from coordination.storage.txn_snap_log import CURRENT_EPOCH, read_epoch
 
 QUORUM_PORTS, ELECTION_PORTS = 100, 200
 """The offsets from a member's client port to its quorum port and its election port."""
@@ -39,6 +49,8 @@ RESTARTS_MAX = 5
 """After this many failed restarts in a row, not counting disk errors, a server stays down until it is restarted by
 hand.
 """
+DATABASE, INITIALIZE = "version-2", "initialize"
+"""In a server's data directory: the folder of its txn logs and snapshots, and the file that lets it vote when empty."""
 
 
 class _Ports(NamedTuple):
@@ -67,6 +79,21 @@ class Ensemble:
             ports = (port, port + QUORUM_PORTS, port + ELECTION_PORTS) if port else islice(free, 3)
             self._ports[member(number)] = _Ports(*ports)
         self._voters = len(client_ports) - observers
+        self.servers: list[CoordinationServer] = []
+
+    def holders(self, without: Collection[object] = ()) -> list[Coordination]:
+        """Return the voters that have a usable copy of the znodes, whether they are running or not."""
+        voters = self.servers[: self._voters]
+        return [server.name for server in voters if server.name not in without and server.has_copy]
+
+    def can_restore(self, emptied: Collection[object]) -> bool:
+        """Return True if the other holders are a quorum. One of them then has each committed write."""
+        return 2 * len(self.holders(emptied)) > self._voters
+
+    @cached_property
+    def is_new(self) -> bool:
+        """Whether the members must vote although they are empty. It is decided before the first of them starts."""
+        return 2 * sum(server.has_history for server in self.servers[: self._voters]) <= self._voters
 
     @property
     def names(self) -> list[Coordination]:
@@ -105,6 +132,7 @@ class Ensemble:
             "maxSessionTimeout": 60_000,
             "maxClientCnxns": 0,
             "4lw.commands.whitelist": "*",
+            "db.autocreate": "false",
         }
         for number, (_, quorum, election) in enumerate(self._ports.values(), 1):
             role = "" if number <= self._voters else ":observer"
@@ -148,6 +176,43 @@ class CoordinationServer(Process):
         self._ready_port: int | None = None
         self._disk_failed = False
         """True if the previous process exited because of a disk error."""
+        self.damage = ""
+        """What the server has logged about its damaged data, if that has ended its last start."""
+        self._loses_disk = False
+        if ensemble is not None:
+            ensemble.servers.append(self)
+
+    @property
+    def has_history(self) -> bool:
+        """True if the server has a txn log or a snapshot."""
+        return any(any(self._data_dir.glob(f"{DATABASE}/{kind}.*")) for kind in ("log", "snapshot"))
+
+    @property
+    def has_copy(self) -> bool:
+        """True if this member has synchronised with a leader, and its data has not been lost or found damaged since."""
+        with suppress(StorageError):
+            is_synchronised = bool(read_epoch(self._data_dir / DATABASE, CURRENT_EPOCH))
+            return is_synchronised and not self.damage and not self._loses_disk
+        return False
+
+    def lose_disk(self, nursery: Background) -> None:
+        """Restart a killed or damaged member without its data. The caller has checked `Ensemble.can_restore`."""
+        if self.damage:  # otherwise its exit causes the restart
+            self._disk_failed = False
+            nursery.start_soon(self._restart, nursery)
+        self._loses_disk, self.damage = True, ""
+
+    @property
+    def remedy(self) -> str:
+        """The command that repairs the server's damaged data, or else that shows what its log advises."""
+        if self._ensemble is not None and self._ensemble.can_restore([self.name]):
+            return f"brokerdemo kill {self.name} --lose-disk"
+        return f"brokerdemo logs {self.name}"
+
+    def damage_error(self, do: str = "") -> ClusterError:
+        """Return the error for a command that needs this server, whose data is damaged."""
+        what = f"{self.name} cannot start, because its data is damaged"
+        return ClusterError(Code.ENVIRONMENT, what, self.damage, do or self.remedy)
 
     @property
     def ports(self) -> list[int]:
@@ -181,20 +246,21 @@ class CoordinationServer(Process):
             "all",
         ]
 
-    async def start(self, nursery: Background, *, again: bool = False) -> None:
+    async def start(self, nursery: Background, *, again: bool = False, within_s: float = READY_WITHIN_S) -> None:
         """Start the server unless it is running, and wait until it accepts clients.
 
-        Raises ClusterError: ENVIRONMENT if it exits first or takes more than 10 s, and CONFLICT if its port is in use
-        or the cluster is stopping.
+        Raises ClusterError: ENVIRONMENT if it exits first or takes more than `within_s`, and CONFLICT if its port is in
+        use or the cluster is stopping.
         """
         async with self._starting:
             if not self.alive:
-                await self._start(nursery, again=again)
+                await self._start(nursery, within_s, again=again)
 
-    async def _start(self, nursery: Background, *, again: bool) -> None:
+    async def _start(self, nursery: Background, within_s: float, *, again: bool) -> None:
         self._brokers.check_not_stopping()
         began_ns = time.monotonic_ns()
         self._data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
+        self._prepare_data(again=again)
         options = {"argv": self.argv()}
         ready_read, ready_write = os.pipe()
         try:
@@ -210,18 +276,20 @@ class CoordinationServer(Process):
             child.send(signal.SIGKILL)  # `stop` may have run before the child existed
         answered = trio.Event()
         nursery.start_soon(self._read, ready_read, answered)
-        with trio.move_on_after(READY_WITHIN_S):
+        with trio.move_on_after(within_s):
             await answered.wait()
         if self._ready_port is None:
             child.send(signal.SIGKILL)
             code = await self._end(child)
+            if self.damage:
+                raise self.damage_error("" if again else self._remedy_before_up())
             raise ClusterError(
                 Code.CONFLICT if code == EXIT_PORT else Code.ENVIRONMENT,
                 f"the coordination server did not start (exit code {code})",
                 log_tail(self._log) or "it logged nothing",
                 f"read {self._log}",
             )
-        self.port = self._ready_port
+        self.port, self.damage = self._ready_port, ""
         self.ready_ms = (time.monotonic_ns() - began_ns) / 1e6
         nursery.start_soon(self._watch_end, child, nursery)
         self._brokers.connect = self.connect
@@ -235,6 +303,20 @@ class CoordinationServer(Process):
             started["process"] = self.name
         self._brokers.log.emit(started)
 
+    def _prepare_data(self, *, again: bool) -> None:
+        if self._loses_disk:
+            (self._data_dir / INITIALIZE).unlink(missing_ok=True)
+            with suppress(FileNotFoundError):
+                shutil.rmtree(self._data_dir / DATABASE)
+            self._loses_disk = False
+        elif self._ensemble is not None and not again and self._ensemble.is_new:
+            (self._data_dir / INITIALIZE).touch()
+
+    def _remedy_before_up(self) -> str:
+        if self._ensemble is not None and self._ensemble.can_restore([self.name]):
+            return f"delete {self._data_dir / DATABASE}, which the other members restore; run the same command again"
+        return f"read {self._log}"
+
     async def _read(self, fd: int, answered: trio.Event) -> None:
         """Read the server's pipe until it closes. Set `answered` when the server is ready or has exited."""
         self._ready_port = None
@@ -244,7 +326,10 @@ class CoordinationServer(Process):
                 self._ready_port = int(line.removeprefix(b"ready "))
                 answered.set()
             else:
-                self._report_election(json.loads(line))
+                logged = json.loads(line)
+                if logged.get("is_damaged") and self._ready_port is None and not self._loses_disk:
+                    self.damage = logged["what"]
+                self._report_election(logged)
 
         try:
             await read_lines(trio.lowlevel.FdStream(fd), handle)
@@ -293,12 +378,13 @@ class CoordinationServer(Process):
 
     async def _restart(self, nursery: Background) -> None:
         failed, pause_s = 0, PAUSE_AFTER_DISK_ERROR_S
-        while failed < RESTARTS_MAX and not self._brokers.stopping:
+        within_s = READY_WITHIN_S if self._ensemble is None else inf  # a member is ready only once it has a leader
+        while failed < RESTARTS_MAX and not self._brokers.stopping and not self.damage:
             if self._disk_failed:
                 await trio.sleep(pause_s)
                 pause_s = min(2 * pause_s, PAUSE_MAX_S)
             try:
-                await self.start(nursery, again=True)
+                await self.start(nursery, again=True, within_s=within_s)
             except OSError:  # its directory or its zoo.cfg cannot be written
                 self._disk_failed = True
             except ClusterError:
