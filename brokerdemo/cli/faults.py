@@ -14,6 +14,7 @@ from brokerdemo.common.process_names import processes_are
 from brokerdemo.faults.active import lasting_fault, without_further_parts
 from brokerdemo.faults.base import DiskFault
 from brokerdemo.faults.kinds import KINDS
+lazy from brokerdemo.cluster.health import not_repaired
 lazy from brokerdemo.cluster.repairs import harmful_leaders, paused_servers
 lazy from brokerdemo.observe.fault_report import FaultReport
 
@@ -245,6 +246,8 @@ def heal(
     status = opt.client().call(verbs.status())
     for fault in without_further_parts(status.get("faults", ())):
         screen.say(f"  still active: {fault['fault']}  {lasting_fault(fault)}")
+    for repair in not_repaired(status):
+        screen.say(f"  still pending: {repair}; see brokerdemo status")
     local = [broker for broker in status["brokers"] if broker.get("local", True)]
     if dead := [broker["id"] for broker in local if broker["pid"] is None]:
         do = "brokerdemo status" if harmful_leaders(status) else "brokerdemo restart dead"

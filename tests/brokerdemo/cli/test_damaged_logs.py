@@ -77,6 +77,7 @@ def test_unavailable_records_are_named_until_an_election_gives_them_up(cli: Cli,
     assert checked.code == 6
     assert f"demo/0 on broker {leader} is damaged at offset 1: no live replica has those records" in said(checked)
     assert "from a backup, or give those records up: brokerdemo elect --unclean demo/0" in said(checked)
+    assert "still pending: the repair of the damaged log of demo/0" in said(cli("heal"))
     for method in ("in_sync", "steady", "heal"):
         with pytest.raises(NotInTime, match=f"the repair of the damaged log of demo/0 on broker {leader}"):
             wait(method)

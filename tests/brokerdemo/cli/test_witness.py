@@ -53,6 +53,8 @@ def test_the_witness_has_a_check_for_every_type_of_statement() -> None:
         pytest.param(["pause controller --for 3s --no-wait", "restart all --rolling"], marks=pytest.mark.long),
         pytest.param(["kill 3", "remove 2", "restart dead", "add"], marks=pytest.mark.long),
         pytest.param(["add", "remove 1 --drain", "restart 2", "elect"], marks=pytest.mark.long),
+        pytest.param(["disk 1 corrupt", "!damage-log 2", "disk 3 corrupt --what record"], marks=pytest.mark.long),
+        pytest.param(["!damage-log 1", "kill 2", "disk 2 corrupt", "disk 3 corrupt"], marks=pytest.mark.long),
         pytest.param(["zk delete /master", "pause all"], marks=pytest.mark.long),
         pytest.param(["cut 3 coordination", "pause all"], marks=pytest.mark.long),
         pytest.param(["kill 2 -s TERM", "kill 3 -s TERM"], marks=pytest.mark.long),
