@@ -8,10 +8,12 @@ from collections.abc import Callable, Collection, Container, Iterable, Sequence
 from copy import copy
 from dataclasses import dataclass, field, replace
 from math import inf
+from typing import Any
 
 from brokerdemo.common.durations import NS_PER_MS
 from brokerdemo.common.plurals import plural
 from brokerdemo.testing.judge.content import duplicates_in
+from brokerdemo.testing.judge.findings import RECORDS_IN_JSON
 from brokerdemo.testing.judge.matching import Matcher, Matching, TopicRecord
 
 type LineOf = Callable[[TopicRecord], int | None]
@@ -42,6 +44,22 @@ class Count:
     """True if each output names one input. Otherwise the outputs were counted, or compared with a control."""
     without_output: int = 0
     """The number of inputs that have no output of their own, and are not lost, such as those that a filter drops."""
+
+    def as_json(self) -> dict[str, Any]:
+        """Return the count with the names that a fault has in `certify --json`."""
+        return {
+            "inputs": self.inputs,
+            "rejected": self.rejected,
+            "outputs": self.outputs,
+            "lost": len(self.missing),
+            "gone": len(self.missing),
+            "gone_records": [record.as_json() for record in self.missing[:RECORDS_IN_JSON]],
+            "duplicates": len(self.duplicates),
+            "longest_wait_ms": self.longest_wait_ms,
+            "matched": self.matched,
+            "exact": self.is_exact,
+            "without_output": self.without_output,
+        }
 
 
 @dataclass(slots=True)
