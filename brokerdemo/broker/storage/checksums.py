@@ -7,7 +7,7 @@ for one, so the summaries hold their checksums:
     <topic>-<n>/00000000000000000000.summary  `SegmentSummary`, overwritten whenever the indexes are written
 
 A summary is never ahead of the files that it describes, so whatever they lack of it is damage. A power cut breaks that
-order, and `power_cuts.py` then deletes the summaries. Without one, the batches are read again.
+order, and `power_cuts.py` then deletes those that may be outdated. Without one, the batches are read again.
 """
 
 import os

@@ -30,7 +30,7 @@ from brokerdemo.kafka.record_batch import CorruptBatchError
 from coordination import durable_file
 from coordination.faults import disk
 
-_REBUILT = ("index", "summary", ".snapshot")
+_REBUILT = (".index", ".timeindex", ".txnindex", ".snapshot", "log-summary")
 _REWRITE_BYTES = 1 << 20
 
 
@@ -145,10 +145,22 @@ def repair_log(directory: Path) -> None:
     start_offset = read_offset(files.start_path)
     _delete([segment for segment, later in _with_later(_segments(directory)) if _ends_by(start_offset, later)])
     _truncate_at_damage(files)
+    _delete_outdated_summaries(directory)
     if stored_end_offset(directory) < start_offset:
         lost = _segments(directory)
         Segment(files.path, start_offset).create()
         _delete(lost)
+
+
+def _delete_outdated_summaries(directory: Path) -> None:
+    """Keep only the summaries that match their inactive segments. They tell a gap from a segment that is missing."""
+    summaries = {directory / name for name in log_files(directory) if name.endswith((".summary", ".gapindex"))}
+    for segment in _segments(directory)[:-1]:
+        summary = segment.indexes.stored_summary()
+        if summary is not None and summary.size_bytes == segment.size_bytes:
+            summaries.difference_update(map(Path, segment.indexes.paths))
+    for path in sorted(summaries):
+        path.unlink()
 
 
 def _ends_by(offset: int, later: list[Segment]) -> bool:

@@ -397,6 +397,17 @@ async def test_a_power_cut_removes_no_synced_record_after_a_damaged_one(offset: 
     assert node.state() == whole.state()
 
 
+async def test_a_power_cut_does_not_make_a_missing_segment_a_gap(tmp_path: Path) -> None:
+    whole = filled(tmp_path, COMPACTED)
+    node = whole.copy("damaged")
+    [path for path in node.files if path.suffix == ".log"][1].unlink()
+    repair_log(Path(node.log.directory))
+    node.open()
+    assert node.check()
+    assert await node.repair(whole) == []
+    assert node.stored() == whole.stored()
+
+
 def test_an_intact_log_is_opened_without_reading_its_inactive_segments(tmp_path: Path, monkeypatch) -> None:
     node, opened = filled(tmp_path), set()
     node.log.close()
