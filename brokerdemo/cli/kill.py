@@ -51,7 +51,7 @@ def kill(
     no_wait: Annotated[bool, typer.Option("--no-wait", description="Do not wait for the recovery.")] = False,
     within: opt.Within = "",
     as_json: opt.Json = False,
-    lose_disk: Annotated[bool, typer.Option("--lose-disk", description="Also delete the broker's data.")] = False,
+    lose_disk: Annotated[bool, typer.Option("--lose-disk", description="Also delete the target's data.")] = False,
     power_cut: Annotated[
         bool, typer.Option("--power-cut", description="Also discard records that were not synced to disk.")
     ] = False,
@@ -68,6 +68,9 @@ def kill(
             just died, the command waits for its successor. With `rack:NAME`, `kill` and `pause` skip the rack's dead
             brokers. A command that hits several processes gets one timeline, but a fault id for each process. In a
             test, `brokers.kill` takes one process, so kill a rack with `brokers.kill_together("rack:a")`.
+        --lose-disk: A member of an ensemble returns empty, and has no vote until it has copied the leader's data. That
+            also repairs a member that cannot start because its data is damaged. It is refused for a single
+            coordination server, and unless a majority of the voters keep their data.
         --power-cut: Each log is truncated in the middle of its first unsynced batch. This is the worst case, since a
             real kernel writes dirty pages back after about 30 seconds. Only the loss is simulated, so death
             certificates are still issued.

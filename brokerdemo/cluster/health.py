@@ -88,10 +88,12 @@ def way_out_of_damage(partition: str) -> str:
 
 
 def _of_processes(status: Status, state: State) -> Iterator[t.Condition]:
-    """Yield the conditions of the processes, with what only the supervisor knows: why a broker is not running."""
+    """Yield the conditions of the processes, with what only the supervisor knows: why one is not running."""
     listed = {broker["id"]: broker for broker in status["brokers"]}
 
     def explained(process: int | str, word: str) -> tuple[str, str]:
+        if process in status.get("coordination", {}).get("damaged", ()):
+            return word, "it cannot start, because its data is damaged"
         broker: JSON = listed.get(process, {}) if isinstance(process, int) else {}
         return CHANGING.get(broker.get("changed_by", ""), word), broker["exit"]["why"] if "exit" in broker else ""
 

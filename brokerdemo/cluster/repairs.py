@@ -27,7 +27,10 @@ def next_steps(status: Status, skipped: Collection[int] = ()) -> list[str]:
     for broker in status["brokers"]:
         if broker.get("local", True) and broker["id"] not in skipped and "resumes_in_ms" not in broker:
             states[broker["id"]] = state_of(broker)
-    return repairs({fault["target"] for fault in faults} - {*skipped, *timed}, states, faults, harmful_leaders(status))
+    service: JSON = status.get("coordination", {})
+    remedies = [server["remedy"] for server in service.get("damaged", {}).values()]
+    targets = {fault["target"] for fault in faults} - {*skipped, *timed}
+    return remedies + repairs(targets, states, faults, harmful_leaders(status))
 
 
 def repairs(

@@ -94,6 +94,14 @@ class MemberStatus(TypedDict, closed=True):
     epoch: NotRequired[int]
 
 
+class DamagedServer(TypedDict, closed=True):
+    """A coordination server that cannot start, because its txn log or snapshot is damaged."""
+
+    why: str
+    remedy: str
+    """The command that restores its data from the other members, or else the one that shows its log."""
+
+
 class CoordinationStatus(TypedDict, closed=True):
     """The coordination service, as the supervisor sees it."""
 
@@ -106,6 +114,8 @@ class CoordinationStatus(TypedDict, closed=True):
     """By name; empty unless the service is an embedded ensemble."""
     is_paused: NotRequired[bool]
     """Present and true if the service is one embedded server, which is paused."""
+    damaged: NotRequired[dict[str, DamagedServer]]
+    """The embedded servers that cannot start, by name. Absent if there is none."""
 
 
 class ControllerStatus(TypedDict, closed=True):

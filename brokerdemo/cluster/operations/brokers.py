@@ -104,6 +104,7 @@ class BrokerRequests(Operations):
                 Code.USAGE,
                 "the coordination service of a running cluster cannot be restarted without its data",
                 "the brokers' logs would belong to topics that no longer exist; nothing was restarted",
+                "for one member of an ensemble: brokerdemo kill coordination:2 --lose-disk\n"
                 'zookeeper.restart("all", clean=True) in a test of the `zookeeper` fixture',
             )
         as_dead = _selected_as_dead(context, targets, ids)

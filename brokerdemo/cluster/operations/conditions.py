@@ -124,11 +124,22 @@ async def raise_if_exited(broker: LocalBroker) -> None:
 
 
 async def wait_recovered(context: ClusterContext, faults: Sequence[Fault], timeout: Timeout) -> Unmet | None:
-    """Wait until these faults are settled and the prober has checked its records. A late check is no failure."""
+    """Wait until these faults are settled and the prober has checked its records. A late check is no failure.
+
+    Raise ClusterError if a killed coordination server cannot start, because its data is damaged.
+    """
+    kills = [fault for fault in faults if fault.kind.ends_process]
+    servers = context.coordination_servers
+    killed_servers = [(server, fault) for server in servers for fault in kills if fault.target == server.name]
 
     async def check() -> str:
+        if damaged := [server for server, _fault in killed_servers if server.damage]:
+            raise damaged[0].damage_error()
         if not all(fault.settled for fault in faults):
             return "the failover"  # its details take long to list in a large one, and only the last are needed
+        # The rest of an ensemble can serve again before it is known whether the killed member can start.
+        if absent := [server.name for server, fault in killed_servers if server.ready_pid == fault.injected.get("pid")]:
+            return f"the restart of {some(absent)}"
         return "the prober's check" if context.faults.unchecked & {fault.id for fault in faults} else ""
 
     def find_obstacle() -> Obstacle | None:

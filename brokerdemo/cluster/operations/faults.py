@@ -20,6 +20,7 @@ from brokerdemo.cluster.context import ClusterContext
 from brokerdemo.cluster.control_socket.verbs import Duration, Ms, Targets
 from brokerdemo.cluster.fault_injection import SIGNALS
 from brokerdemo.cluster.lost_records import reporting_losses
+from brokerdemo.cluster.operations import last_copies
 from brokerdemo.cluster.operations.base import Operations
 from brokerdemo.cluster.operations.conditions import not_recovered, wait_recovered
 from brokerdemo.cluster.operations.corruption import corrupt
@@ -34,7 +35,7 @@ from brokerdemo.common.event_types import FaultCause
 from brokerdemo.common.plurals import some
 from brokerdemo.faults.active import lasting_fault
 from brokerdemo.faults.base import BOTH, IN, OUT, DiskFault, LinkFault
-from brokerdemo.faults.kinds import DAMAGES, Corruption, Kill, Pause, class_named
+from brokerdemo.faults.kinds import DAMAGES, Corruption, Kill, LoseDisk, Pause, class_named
 from brokerdemo.kafka.client_ids import is_internal_client
 from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.observe.model.fault import Fault
@@ -208,9 +209,10 @@ async def _find_targets(context: ClusterContext, texts: Targets) -> tuple[list[T
 async def _kill_with_damage(
     context: ClusterContext, targets: list[Target], state: ClusterState, damage: str
 ) -> list[Fault]:
-    """Kill brokers and damage their data, holding their locks so that no other command restarts them in between."""
+    """Kill processes and damage their data. The brokers' locks keep other commands from restarting them in between."""
     ids = brokers_among(targets)
-    if len(ids) < len(targets):
+    servers = [server for server in context.coordination_servers if server.name in targets]
+    if servers and damage != LoseDisk.key:
         raise ClusterError(
             Code.USAGE,
             f"--{damage} applies to brokers only",
@@ -219,7 +221,14 @@ async def _kill_with_damage(
         )
     async with context.brokers.changing(ids, "kill", context.faults.session_timeout_ms / 1000) as brokers:
         fields = {target: FaultCause(damage=damage) for target in targets}
-        faults = context.faults.inject(targets, DAMAGES[damage], SIGNALS["KILL"], fields=fields)
+        if servers:
+            last_copies.check_znodes_survive(context, [server.name for server in servers])
+        if not brokers and all(server.damage for server in servers):  # they are down, and only their disks are left
+            faults = context.faults.inject(targets, LoseDisk, None, t0_ns=time.monotonic_ns(), fields=fields)
+        else:
+            faults = context.faults.inject(targets, DAMAGES[damage], SIGNALS["KILL"], fields=fields)
+        for server in servers:
+            server.lose_disk(context.nursery)
         with trio.CancelScope(shield=True):  # a client that disconnects must not leave the damage half done
             for broker in brokers:
                 assert broker.child is not None

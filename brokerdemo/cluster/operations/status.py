@@ -125,6 +125,10 @@ async def _status(context: ClusterContext, *, is_brief: bool) -> Status:
             broker["state"] = "suspect" if broker["state"] == "paused" else broker["state"]
     elif context.ensemble is None and any(server["state"] == "paused" for server in servers.values()):
         reply["coordination"]["is_paused"] = True
+    for server in context.coordination_servers:
+        if server.damage:
+            damaged_servers = reply["coordination"].setdefault("damaged", {})
+            damaged_servers[server.name] = {"why": server.damage, "remedy": server.remedy}
     return reply
 
 

@@ -168,6 +168,8 @@ class CoordinationServer(Process):
         self._ensemble = ensemble
         self.ready_ms: float | None = None
         """How long the server's most recent start took."""
+        self.ready_pid: int | None = None
+        """The server's most recent process that has accepted clients."""
         self._brokers = brokers
         self._bind = bind
         self._data_dir = data_dir
@@ -289,7 +291,7 @@ class CoordinationServer(Process):
                 log_tail(self._log) or "it logged nothing",
                 f"read {self._log}",
             )
-        self.port, self.damage = self._ready_port, ""
+        self.port, self.ready_pid, self.damage = self._ready_port, child.pid, ""
         self.ready_ms = (time.monotonic_ns() - began_ns) / 1e6
         nursery.start_soon(self._watch_end, child, nursery)
         self._brokers.connect = self.connect

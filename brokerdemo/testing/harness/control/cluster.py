@@ -116,7 +116,7 @@ class Cluster(ClusterObserver):
         Args:
             target: The broker or coordination server to signal.
             signal: `"KILL"`, `"TERM"`, `"INT"` or `"STOP"`.
-            lose_disk: Also delete the broker's data. Requires `"KILL"`.
+            lose_disk: Also delete the data of the broker, or of the member of an ensemble. Requires `"KILL"`.
             power_cut: Also discard the records that the broker has not synced to disk. Requires `"KILL"`.
 
         Returns:
