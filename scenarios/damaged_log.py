@@ -21,6 +21,7 @@ async def damaged_log(cluster: Cluster) -> None:
     """
     async with cluster.disk("leader:__prober/0", "corrupt", what="record") as fault:
         recovery = await cluster.replicated(fault)
+    assert recovery.repair_ms > 0
     stages = recovery.raw["log_repair"]
     assert stages["new_leader"] not in (None, fault.target)
     assert stages["sources"]

@@ -16,7 +16,7 @@ from brokerdemo.common.internal_topics import OFFSETS_TOPIC, TRANSACTIONS_TOPIC
 from brokerdemo.kafka.client.admin import connected
 from brokerdemo.kafka.record_batch import batches
 from tests.brokerdemo.broker.storage.file_damage import cut, delete, flip_a_bit, write_zeros
-from tests.kafka_clients.confluent_clients import addresses, producer
+from tests.kafka_clients.confluent_clients import addresses, producer, send
 from tests.kafka_clients.damaged_topics import (
     PATIENCE_S,
     Topics,
@@ -309,3 +309,14 @@ def test_like_kafka_a_consumer_gets_the_damaged_batch_and_the_other_replicas_kee
         for name in ("leader-epoch-checkpoint", f"{0:020}.timeindex", f"{0:020}.log"):
             change(log_directory(brokers, VICTIM, "orders") / name, write_zeros, random.Random(name))
     check_survival(brokers, topics)
+
+
+@pytest.mark.brokers(n=3, like_kafka=True)  # without the scrub, the damaged replica goes on leading
+def test_watch_counts_the_records_of_a_whole_replica(brokers):
+    topic, writer = brokers.topic("orders", partitions=1), producer(brokers, acks="all")
+    with brokers.watch() as seen:
+        for value in (b"a", b"b", b"c"):
+            send(writer, topic, value)
+        with brokers.disk(f"leader:{topic}/0", "corrupt", what="segment"):
+            pass
+    assert (seen.written, seen.lost) == (3, 0)

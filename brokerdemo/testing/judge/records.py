@@ -184,6 +184,8 @@ class Log:
                 StoredBatch(partition, header, bytes(data), convert)
                 for header, data in record_batch.batches(segment[len(prefix) :])
             ]
+            for batch in new:
+                record_batch.check(batch.header, batch.data)
             self._segments.append((prefix + b"".join(batch.data for batch in new), batches + new))
         self._batches = [batch for _, batches in self._segments for batch in batches]
         # An empty log ends at `start` if the caller has given no `active_start`.

@@ -9,8 +9,10 @@ import trio
 
 from brokerdemo.cluster.external.requirements import REQUEST_LOGS
 from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.common.event_types import PartitionStatus
 from brokerdemo.common.topic_partition import TopicPartition
 from brokerdemo.kafka.client import real_time as time
+from brokerdemo.kafka.record_batch import CorruptBatchError
 from brokerdemo.kafka.request_log_entry import LogEntry
 from brokerdemo.testing.harness.clients.request_log_tail import RequestLogTail
 from brokerdemo.testing.harness.observation.observer import ClusterObserver
@@ -115,14 +117,23 @@ class RequestLogs:
             raise ClusterError(Code.USAGE, str(error), "", do) from None
 
     def _partition_logs(self, topics: Collection[str]) -> dict[TopicPartition, Log]:
-        """Read every partition of the given topics from its leader's data directory."""
-        view = self._cluster.view
+        """Read every partition of the given topics from a data directory."""
         return {
-            key: _log(key, Path(view.broker(row["leader"])["data_dir"]), self._logs.get(key), self._convert)
-            for topic in view.status["topics"]
+            key: self._intact_log(key, row)
+            for topic in self._cluster.view.status["topics"]
             for row in topic["partitions"]
             if (key := TopicPartition(topic["name"], row["partition"])).topic in topics and row["leader"] >= 0
         }
+
+    def _intact_log(self, key: TopicPartition, row: PartitionStatus) -> Log:
+        """Read the leader's log, or that of an in-sync follower if the leader's is damaged."""
+        for broker in dict.fromkeys([row["leader"], *row["isr"]]):
+            with suppress(CorruptBatchError):
+                return _log(
+                    key, Path(self._cluster.view.broker(broker)["data_dir"]), self._logs.get(key), self._convert
+                )
+        why = "the log of each in-sync replica is damaged"
+        raise ClusterError(Code.UNHEALTHY, f"the records of {key} cannot be judged", why, "brokerdemo status")
 
 
 def _log(partition: TopicPartition, data_dir: Path, previous: Log | None, convert: Convert | None) -> Log:

@@ -20,7 +20,7 @@ from typing import Any, cast
 import trio
 
 from brokerdemo.broker.settings.assignments import as_changes
-from brokerdemo.cluster import health, targets
+from brokerdemo.cluster import targets
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
 from brokerdemo.cluster.external.requirements import FILES
@@ -427,18 +427,6 @@ class Cluster(ClusterObserver):
         if not self._lacks("coordination"):
             # This includes the coordination servers, which brokers need in order to register again.
             await self._ask(verbs.resume(targets=["all"], wait=wait, within_ms=within_ms))
-
-    async def in_sync(self, *, within: str = WITHIN) -> None:
-        """Wait until all replicas of all partitions are in sync.
-
-        A replica is not in sync while its broker is paused, dead or cut from the leader, or while its log is damaged,
-        even if the ISR lists it.
-        """
-        await self._until(lambda view: health.not_repaired(view.status) + view.not_in_sync(), within, "replicas")
-
-    async def _not_settled(self, view: View, leaders_within_ms: float = 0, *, may_be_down: bool = False) -> list[str]:
-        missing = await super()._not_settled(view, leaders_within_ms, may_be_down=may_be_down)
-        return health.not_repaired(view.status) + missing
 
     async def recovered(self, fault: Fault, *, within: str = WITHIN) -> Recovery:
         """Wait until new leaders serve every partition that a fault affected.

@@ -203,7 +203,8 @@ class ClusterObserver:
     async def in_sync(self, *, within: str = WITHIN) -> None:
         """Wait until all replicas of all partitions are in sync.
 
-        A replica is not in sync while its broker is paused, dead or cut from the leader, even if the ISR lists it.
+        A replica is not in sync while its broker is paused, dead or cut from the leader, or while its log is damaged,
+        even if the ISR lists it.
         """
         await self._until(View.not_in_sync, within, "replicas")
 

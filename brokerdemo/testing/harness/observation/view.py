@@ -166,6 +166,11 @@ class Recovery:
         """When all replicas were in sync again. None if they are not yet."""
         return self.raw["moments"]["replicated_ms"] if "moments" in self.raw else None
 
+    @property
+    def repair_ms(self) -> Milliseconds:
+        """When a damaged log was whole again, and its replica in the ISR. None for another fault, or if it is not."""
+        return self.metrics().get("repair_ms")
+
     @classmethod
     def of(cls, raw: FaultReport) -> Recovery:
         """Create a `Recovery` from a `brokerdemo.fault/1` object."""
@@ -429,7 +434,7 @@ class View:
         rows = self.partitions(internal=True)
         names = [name for name, row in rows if not all(is_in_sync(broker, row) for broker in row["replicas"])]
         names = self._of_run(names)
-        return [f"{some(names)} to be in sync"] if names else []
+        return health.not_repaired(self.status) + ([f"{some(names)} to be in sync"] if names else [])
 
     def _of_run(self, partitions: list[str]) -> list[str]:
         """Leave out the partitions of other people's topics on an external cluster, which must not stall a run."""
