@@ -4,6 +4,7 @@ The replica managers, the Fetch handler, the fetchers, the cleaner and the logs 
 disks and checks. The history plays the controller and the network, and calls everything directly.
 """
 
+import ctypes
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import replace
@@ -42,6 +43,7 @@ STEPS = 150
 
 _abandoned: list[object] = []
 """The work that crashes have interrupted. Collecting it would run its `finally` blocks, possibly in a later test."""
+ctypes.pythonapi.Py_IncRef(ctypes.py_object(_abandoned))  # not at exit either: a running generator cannot be closed
 
 
 @contextmanager
