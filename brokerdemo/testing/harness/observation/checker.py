@@ -5,7 +5,6 @@ different records. This module adds the checks that need the brokers' events and
 """
 
 from collections.abc import Iterable, Mapping, Sequence
-from contextlib import suppress
 from pathlib import Path
 
 from brokerdemo.cluster.replies import Status
@@ -76,9 +75,8 @@ def _batches(directory: Path) -> dict[int, int]:
             data = segment.read_bytes()
         except FileNotFoundError:
             continue  # retention has just deleted it
-        with suppress(record_batch.CorruptBatchError):  # the rest of a damaged segment is reported as missing
-            for header, batch in record_batch.batches(data):
-                hashes[header.base_offset] = hash(bytes(batch))
+        for header, batch in record_batch.batches(data):
+            hashes[header.base_offset] = hash(bytes(batch))
     return hashes
 
 
