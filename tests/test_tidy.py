@@ -180,6 +180,7 @@ def test_cores_import_only_cores() -> None:
         "brokerdemo.common.listeners",
         "brokerdemo.common.plurals",
         "brokerdemo.common.process_names",
+        "brokerdemo.common.suggestions",
         "brokerdemo.common.topic_partition",
     )
     cores = {package for package in LAYER_OF if package in SANS_IO}

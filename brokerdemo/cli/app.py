@@ -21,6 +21,7 @@ from typer.core import TyperGroup
 from brokerdemo.cli import COMMANDS, plain_parameters, screen, signals
 from brokerdemo.common import redaction
 from brokerdemo.common.errors import ClusterError, Code, cause
+from brokerdemo.common.suggestions import SELECTION, Selection, suggest
 
 _FLAGS = ("--no-color", "--ascii", "--quiet", "-q", redaction.OPTION)
 
@@ -165,7 +166,7 @@ def _globals(
     if show_secrets:
         os.environ[redaction.VARIABLE] = "1"
     screen.set_look(no_colour=no_color, ascii_only=ascii_only, quiet=quiet)
-    screen.note_scope(cluster="" if is_usual else cluster)
+    SELECTION.set(Selection(cluster="" if is_usual else cluster))
 
 
 def globals_first(argv: list[str]) -> list[str]:
@@ -182,7 +183,7 @@ def globals_first(argv: list[str]) -> list[str]:
         elif option == "--cluster":
             value = value if equals else next(words, "")
             if not value or value.startswith("-"):
-                raise ClusterError(Code.USAGE, "--cluster needs a name", "", "brokerdemo status --cluster default")
+                raise ClusterError(Code.USAGE, "--cluster needs a name", "", suggest("status", "--cluster", "default"))
             front += ["--cluster", value]
         else:
             rest.append(word)
@@ -207,9 +208,8 @@ def run(words: list[str], *, owns_process: bool = False) -> int:
     a command's time, and `scenario run` collects after each run.
     """
     # In the shell of `zk`, Ctrl-C only clears the line.
-    with nullcontext() if command_of(words) == "zk" else signals.as_ctrl_c():
+    with nullcontext() if command_of(words) == "zk" else signals.as_ctrl_c(), SELECTION.set(Selection()):
         code = _run(words, owns_process)
-    screen.forget_scope()
     if lost := screen.lost_output():
         screen.fail(lost)
         return code or lost.code
@@ -243,7 +243,7 @@ def _run(words: list[str], owns_process: bool) -> int:
             return Code.BUG
         screen.fail(error)
         if "--json" in words and not isinstance(error, PrintedError):
-            screen.emit({"error": error.to_json() | {"do": screen.in_scope(error.do)}}, schema="brokerdemo.error/1")
+            screen.emit({"error": error.to_json()}, schema="brokerdemo.error/1")
         return error.code
     return Code.OK
 

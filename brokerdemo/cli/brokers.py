@@ -18,6 +18,7 @@ from brokerdemo.cluster.up_options import BROKERS_MAX
 from brokerdemo.common.errors import ClusterError
 from brokerdemo.common.events import JSON, describe_given_up
 from brokerdemo.common.plurals import some
+from brokerdemo.common.suggestions import suggest
 from brokerdemo.observe.statements.conditions import offline
 lazy from brokerdemo.cluster.replies import Status
 lazy from brokerdemo.observe.fault_report import StopReport
@@ -136,7 +137,7 @@ def _explain_kafkas_election(error: ClusterError) -> None:
         for line in lines_of(condition for condition in offline(as_model(status)) if condition.last_leader):
             screen.say(line)
         if harmful_leaders(status):
-            error.do = "brokerdemo status"
+            error.do = suggest("status")
 
 
 def _print_report(report: StopReport | None) -> None:
@@ -230,7 +231,7 @@ def add_brokers(
         screen.out(f"{name} registered after {row['registered_ms']:.1f} ms   {where}")
     (automatic,) = opt.client().call(verbs.config_get(key=AUTOMATIC_SHARES))["settings"]
     if automatic["value"] == "false":
-        screen.say(f"  no replica moves by itself ({AUTOMATIC_SHARES}=false): brokerdemo topics rebalance")
+        screen.say(f"  no replica moves by itself ({AUTOMATIC_SHARES}=false): {suggest('topics', 'rebalance')}")
 
 
 def remove_brokers(

@@ -11,6 +11,7 @@ from brokerdemo.broker.settings.names import NAME
 from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cluster.control_socket import verbs
+from brokerdemo.common.suggestions import suggest
 lazy from brokerdemo.broker.settings.assignments import (
     as_written,
     select,
@@ -37,14 +38,14 @@ ScopeArgument = Annotated[
 ]
 _SETTING = re.compile(r"[^:=]*[._][^:=]*|[^:=]+=.*|(?!group:).*(:\s|[\r\n]).*", re.DOTALL)
 """Matches `num.partitions`, `KAFKA_NUM_PARTITIONS`, `KEY=VALUE` and pasted lines, but no scope."""
-FURTHER_STEPS = {
-    "num.partitions": "applies to new topics; for an existing one: brokerdemo topics alter NAME -p N",
-    "default.replication.factor": "applies to new topics; an existing one needs a plan: brokerdemo reassign apply FILE",
-    "offsets.topic.num.partitions": "applies only until a group is first used; set it with up --set",
-    "transaction.state.log.num.partitions": "applies only until a transaction is first used; set it with up --set",
-    "broker.rack": "moves no replica; to spread the existing ones over the racks: brokerdemo topics rebalance",
+FURTHER_STEPS: dict[str, tuple[str, ...]] = {
+    "num.partitions": ("applies to new topics; for an existing one", "topics", "alter", "NAME", "-p", "N"),
+    "default.replication.factor": ("applies to new topics; an existing one needs a plan", "reassign", "apply", "FILE"),
+    "offsets.topic.num.partitions": ("applies only until a group is first used; set it with up --set",),
+    "transaction.state.log.num.partitions": ("applies only until a transaction is first used; set it with up --set",),
+    "broker.rack": ("moves no replica; to spread the existing ones over the racks", "topics", "rebalance"),
 }
-"""The settings whose change leaves what exists as it is, and the step that changes that too."""
+"""The settings whose change leaves what exists as it is, each with a note and the words of a command, if any."""
 
 
 def _with_scope(first: str, others: Sequence[str]) -> tuple[str, list[str]]:
@@ -118,7 +119,7 @@ def get(
     _warn_of_rejections(reply)
     if unknown := sorted(reply["config"].keys() - {setting["name"] for setting in settings}):
         screen.warn(f"{reply['znode']} also holds {', '.join(unknown)}, which the brokers do not recognize")
-        screen.say(f"  remove it: {opt.command('config', 'unset', scope, unknown[0])}")
+        screen.say(f"  remove it: {suggest('config', 'unset', scope, unknown[0])}")
 
 
 def _warn_of_rejections(reply: ConfigGetReply) -> None:
@@ -183,7 +184,7 @@ def set_(
     lacks_equals_sign = len(settings) == 2 and "=" not in "".join(settings)
     may_repeat = lacks_equals_sign and settings[1] in shown_settings({settings[0]: settings[1]}).values()
     pair = "=".join(settings) if may_repeat else "KEY=VALUE"
-    example = opt.command("config", "set", scope, pair)
+    example = suggest("config", "set", scope, pair)
     if not settings:
         raise opt.usage("config set needs KEY=VALUE", example)
     wanted: dict[str, str] = {}
@@ -220,7 +221,7 @@ def unset(
     """Remove settings, restoring their inherited or default values."""
     scope, keys = _with_scope(scope, keys or ())
     if not keys:
-        raise opt.usage("config unset needs the name of a setting", opt.command("config", "unset", scope, "KEY"))
+        raise opt.usage("config unset needs the name of a setting", suggest("config", "unset", scope, "KEY"))
     # `config set` stores `retention=1h` as `retention.ms`. A short name that is itself stored is meant literally.
     full_names = {key: f"{key}.ms" if f"{key}.ms" in SETTINGS else stored_name(key) for key in keys}
     if any(key != full for key, full in full_names.items()):
@@ -246,10 +247,11 @@ def _write(
         screen.warn(warning)
     for name in reply["settings"]:
         if name in FURTHER_STEPS:
-            screen.say(f"  {name} {FURTHER_STEPS[name]}")
+            note, *command = FURTHER_STEPS[name]
+            screen.say(f"  {name} {note}: {suggest(*command)}" if command else f"  {name} {note}")
     for key, bad in {rejected["key"]: rejected for rejected in reply.get("rejected", ())}.items():
         screen.warn(f"{reply['znode']} also holds {key}={bad['value']!r}, which the brokers reject: {bad['reason']}")
-        screen.say(f"  remove it: {opt.command('config', 'unset', scope, key)}")
+        screen.say(f"  remove it: {suggest('config', 'unset', scope, key)}")
 
 
 def watch(scope: ScopeArgument = "cluster", as_json: opt.Json = False) -> None:

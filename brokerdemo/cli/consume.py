@@ -21,6 +21,7 @@ from brokerdemo.cli.app import Interrupted
 from brokerdemo.cli.screen import ReaderGone
 from brokerdemo.common.durations import parse_ms
 from brokerdemo.common.plurals import plural
+from brokerdemo.common.suggestions import suggest
 from brokerdemo.common.visible_text import visible_lines
 from brokerdemo.kafka.client.connection import Connections
 from brokerdemo.kafka.client.consumer import Begin, Consumer, Place, Reset
@@ -84,7 +85,7 @@ def consume(
     kafka_client.check_topic(topic)
     number, most = opt.whole_if_given(partition, "--partition"), opt.whole_if_given(count, "--count", 0, opt.INT64_MAX)
     if group and partition:
-        raise opt.usage("--group and --partition cannot be used together", opt.command("consume", topic, "-g", group))
+        raise opt.usage("--group and --partition cannot be used together", suggest("consume", topic, "-g", group))
     run = _Consumption(topic, kcat_json if as_json else parse_format(form), most, group)
     start = begin_at("--from", begin)
     chosen = None if number is None else [number]
@@ -129,7 +130,7 @@ class _Consumption:
                 number = len((await kafka_client.find_topic(self._topic, connections, create=False)).partitions)
                 if chosen is not None and chosen[0] >= number:
                     what = f"{self._topic} has {plural(number, 'partition')}"
-                    raise opt.usage(what, f"brokerdemo consume {self._topic}")
+                    raise opt.usage(what, suggest("consume", self._topic))
                 if self._group:
                     member = self._member = GroupMember(self._group, self._topic, begin, connections, nursery)
                     nursery.start_soon(waits.report, partial(self._waits_of_member, member, connections))
@@ -240,7 +241,7 @@ def parse_format(text: str) -> Format:
         if field is not None:
             if field not in _FIELDS:
                 raise opt.usage(
-                    f"--format: unknown token %{field}", "brokerdemo consume demo -f '%t/%p %o %T %k %s %h\\n'"
+                    f"--format: unknown token %{field}", suggest("consume", "demo", "-f", "%t/%p %o %T %k %s %h\\n")
                 )
             parts.append(_FIELDS[field])
         elif hexadecimal is not None:

@@ -17,6 +17,7 @@ from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.app import Interrupted
 from brokerdemo.cluster import state_dir
 from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.common.suggestions import suggest
 lazy from brokerdemo.dashboard import server
 
 LIBRARIES = ("starlette", "hypercorn")
@@ -128,6 +129,6 @@ def start(name: str) -> str:
     with process.stdout:
         answer = process.stdout.readline()
     if not answer:
-        raise ClusterError(Code.BUG, "the dashboard did not start", f"read {log.name}", "brokerdemo dashboard")
+        raise ClusterError(Code.BUG, "the dashboard did not start", f"read {log.name}", suggest("dashboard"))
     url: str = json.loads(answer)["url"]
     return url

@@ -23,6 +23,7 @@ from brokerdemo.cluster.processes import host
 from brokerdemo.cluster.up_options import DEFAULT_BASE_PORT, DEFAULT_COORDINATION_PORT, UpOptions
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.plurals import plural
+from brokerdemo.common.suggestions import suggest
 
 Level = Literal["ok", "warn", "fail"]
 
@@ -122,7 +123,7 @@ def _ports() -> Iterator[Check]:
     wanted = [DEFAULT_COORDINATION_PORT, *range(DEFAULT_BASE_PORT, DEFAULT_BASE_PORT + 5)]
     busy = [port for port in wanted if not _free(port)]
     if busy:
-        yield Check("ports", "warn", f"in use: {', '.join(map(str, busy))}", "brokerdemo up --base-port auto")
+        yield Check("ports", "warn", f"in use: {', '.join(map(str, busy))}", suggest("up", "--base-port", "auto"))
     else:
         yield Check("ports", "ok", f"{wanted[0]} and {wanted[1]}-{wanted[-1]} are free")
 
@@ -142,8 +143,10 @@ def _clusters() -> Iterator[Check]:
             reply = ControlClient(state_dir.layout(name).socket_path, timeout_s=2).call(verbs.ping())
             yield Check("cluster", "ok", f"{name}: supervisor pid {reply.get('pid')} answers")
         except ClusterError as error:
-            keep = "" if state_dir.read_cluster_json(state_dir.layout(name)).get("is_temporary") else " --keep-data"
-            yield Check("cluster", "fail", f"{name}: {error.what}", f"brokerdemo down --force{keep} --cluster {name}")
+            keep = [] if state_dir.read_cluster_json(state_dir.layout(name)).get("is_temporary") else ["--keep-data"]
+            yield Check(
+                "cluster", "fail", f"{name}: {error.what}", suggest("down", "--force", *keep, "--cluster", name)
+            )
     for place in map(state_dir.layout, state_dir.known()):
         directory = place.state_dir
         if directory.name not in alive and place.cluster_json.exists():
@@ -154,7 +157,7 @@ def _clusters() -> Iterator[Check]:
             else:
                 yield Check("left over", "ok", f"{directory.name}: was killed", state_dir.not_running(place).do)
         elif directory.name not in alive and place.keep_mark.exists():
-            found = f"{directory}: kept until: brokerdemo down --delete-data --cluster {place.name}"
+            found = f"{directory}: kept until: {suggest('down', '--delete-data', '--cluster', place.name)}"
             yield Check("kept data", "ok", found, state_dir.start_kept_command(place))
         for previous in sorted(directory.glob("previous-*")):
             found = f"{previous}: from a crashed cluster; delete it if you do not need it"

@@ -16,6 +16,7 @@ from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.control_socket.client import ControlClient
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.plurals import plural
+from brokerdemo.common.suggestions import suggest
 lazy from brokerdemo.cluster.processes.host import start_time
 lazy from brokerdemo.cluster.replies import DownReply
 
@@ -80,7 +81,7 @@ def down(
             state_dir.delete_data(place)
             screen.say(f'The data of cluster "{place.name}" is deleted.')
         elif is_in_state_dir and place.keep_mark.exists():
-            screen.say(f"Its data is kept until: brokerdemo down --delete-data --cluster {place.name}")
+            screen.say(f"Its data is kept until: {suggest('down', '--delete-data', '--cluster', place.name)}")
             screen.say(f"To start it again: {state_dir.start_kept_command(place)}")
     if as_json:
         screen.emit({"stopped": stopped}, schema="brokerdemo.down/1")
@@ -101,7 +102,7 @@ def _select(*, keep_data: bool, delete_data: bool) -> state_dir.StateDir:
     elsewhere = state_dir.data_elsewhere(place)
     if delete_data and elsewhere:
         what, why = "--delete-data does not delete the directory of --data", "nothing was changed"
-        raise ClusterError(Code.USAGE, what, why, f"brokerdemo down, and then delete {elsewhere} yourself")
+        raise ClusterError(Code.USAGE, what, why, f"{suggest('down')}, and then delete {elsewhere} yourself")
     if keep_data and not elsewhere and state_dir.read_cluster_json(place).get("is_temporary"):
         what, why = "the data of a temporary cluster cannot be kept", "the command that started it removes its files"
         raise ClusterError(Code.USAGE, what, why, "start it with --data DIR")
@@ -130,7 +131,9 @@ def stop_cluster(name: str, on_step: Callable[[dict[str, Any]], None] | None = N
         if error.code not in (Code.TIMED_OUT, Code.NOT_FOUND) or not is_alive:
             raise
         if not how.get("force"):
-            raise ClusterError(error.code, error.what, error.why, f"brokerdemo down --force --cluster {name}") from None
+            raise ClusterError(
+                error.code, error.what, error.why, suggest("down", "--force", "--cluster", name)
+            ) from None
         with suppress(ProcessLookupError):
             os.kill(recorded["pid"], signal.SIGKILL)
         screen.warn("the supervisor did not answer and was killed; the data of the cluster stays")

@@ -19,6 +19,7 @@ from brokerdemo.cli.report_files import write_report
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.common.suggestions import suggest
 from brokerdemo.observe import event_line
 lazy from brokerdemo.cluster.event_requests import own_changes
 lazy from brokerdemo.dashboard.recording import Recording, page_with
@@ -69,7 +70,7 @@ def events(
     """
     if since != "last-fault" and not re.fullmatch(r"\d{1,30}", since):
         what = f"--since {since!r} is neither a sequence number nor last-fault"
-        raise opt.usage(what, "brokerdemo events --since 120")
+        raise opt.usage(what, suggest("events", "--since", "120"))
     screen.stop_when_output_ends()
     recorded = None if follow else _recorded_events()
     last_seq = int(since) if since.isdigit() else None
@@ -180,7 +181,7 @@ def timeline(
             _show_changes_and_exit(_all_events(recorded), verbose)
         raise
     if (events or as_json) and not all(map(_has_its_first_event, found.faults)):
-        screen.say("the first events of this fault are no longer in memory; `brokerdemo events` has them")
+        screen.say(f"the first events of this fault are no longer in memory; `{suggest('events')}` has them")
     if svg:
         _write(svg, draw(found.timeline))
     if html:

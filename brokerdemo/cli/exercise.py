@@ -20,6 +20,7 @@ from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.processes import launcher
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.plurals import noun_for, plural
+from brokerdemo.common.suggestions import SELECTION, suggest
 from brokerdemo.exercise import texts
 from brokerdemo.exercise.markdown import wrapped
 from brokerdemo.exercise.progress import TRIES_BEFORE_SOLUTION, ProgressFile, class_report
@@ -215,7 +216,7 @@ def check(
     _show(verdict.sentence, mark=look.paint("PASSED", "good") + "  ")
     _explain(exercise, progress)
     screen.say()
-    stop = "     stop the cluster: brokerdemo down" if options else ""
+    stop = f"     stop the cluster: {suggest('down')}" if options else ""
     screen.say(f"next: brokerdemo exercise{stop}")
 
 
@@ -394,4 +395,6 @@ def _show(text: str, *, mark: str = "") -> None:
     """Print a blank line and then `text`, wrapped to the terminal width. `mark` is an 8-column prefix."""
     indent = " " * 8 if mark else ""
     lines = wrapped(text, min(screen.look().width, WIDTH_MAX) - len(indent))
-    screen.document("\n" + mark + screen.typeable(f"\n{indent}".join(lines)))
+    # The texts come from Markdown files, so their commands lack the user's cluster.
+    options = ["--cluster", cluster] if (cluster := SELECTION.get().cluster) else []
+    screen.document("\n" + mark + screen.typeable(f"\n{indent}".join(lines), *options))

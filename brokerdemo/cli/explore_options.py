@@ -19,6 +19,7 @@ from brokerdemo.cluster.up_options import TopicSpec, parse_load
 from brokerdemo.common.durations import NS_PER_MS
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.listeners import LOOPBACK
+from brokerdemo.common.suggestions import suggest
 from brokerdemo.kafka.client.connection import Address
 from brokerdemo.kafka.request_faults import INPUT, Point
 from brokerdemo.testing.explore import saved_progress
@@ -376,7 +377,7 @@ def _point(text: str, option: str = "--at") -> Point:
     try:
         return parse_point(text)
     except ValueError as error:
-        raise opt.usage(f"{option}: {error}", "brokerdemo on --help") from None
+        raise opt.usage(f"{option}: {error}", suggest("on", "--help")) from None
 
 
 def _pattern(text: str) -> str:

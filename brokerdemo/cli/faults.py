@@ -11,6 +11,7 @@ from brokerdemo.cli import shared_options as opt
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.common.errors import ClusterError
 from brokerdemo.common.process_names import processes_are
+from brokerdemo.common.suggestions import suggest
 from brokerdemo.faults.active import lasting_fault, without_further_parts
 from brokerdemo.faults.base import DiskFault
 from brokerdemo.faults.kinds import KINDS
@@ -123,7 +124,7 @@ def slow(
     that state. Its session expires, and other brokers take over.
     """
     if not 2 <= len(words) <= 3 or not words[-1]:
-        raise opt.usage("slow takes one or two ends of a link, and a delay", "brokerdemo slow 1 2 50ms")
+        raise opt.usage("slow takes one or two ends of a link, and a delay", suggest("slow", "1", "2", "50ms"))
     target, *peers, delay = words
     delays = {"delay_ms": opt.duration_ms(delay, "DELAY"), "jitter_ms": opt.duration_ms(jitter, "--jitter")}
     _inject("slow", for_, as_json, targets=target, peers=peers or None, one_way=one_way, **delays)
@@ -200,7 +201,7 @@ def _inject(name: str, for_: str, as_json: bool, **arguments: Any) -> None:
         return
     lines = [f"{fault['fault']}  {lasting_fault(fault)}" for fault in without_further_parts(faults)]
     if faults:  # they share one timeline
-        lines[-1] += screen.typeable(f"   brokerdemo timeline {faults[0]['fault']}")
+        lines[-1] += screen.typeable(f"   {suggest('timeline', faults[0]['fault'])}")
     for line in lines:
         screen.out(line)
 
@@ -247,10 +248,10 @@ def heal(
     for fault in without_further_parts(status.get("faults", ())):
         screen.say(f"  still active: {fault['fault']}  {lasting_fault(fault)}")
     for repair in not_repaired(status):
-        screen.say(f"  still pending: {repair}; see brokerdemo status")
+        screen.say(f"  still pending: {repair}; see {suggest('status')}")
     local = [broker for broker in status["brokers"] if broker.get("local", True)]
     if dead := [broker["id"] for broker in local if broker["pid"] is None]:
-        do = "brokerdemo status" if harmful_leaders(status) else "brokerdemo restart dead"
+        do = suggest("status") if harmful_leaders(status) else suggest("restart", "dead")
         screen.say(f"  {processes_are(dead)} still dead: {do}")
     if paused := [*(broker["id"] for broker in local if broker["state"] == "paused"), *paused_servers(status)]:
-        screen.say(f"  {processes_are(paused)} still paused: brokerdemo resume all")
+        screen.say(f"  {processes_are(paused)} still paused: {suggest('resume', 'all')}")

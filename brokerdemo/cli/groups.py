@@ -18,6 +18,7 @@ from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.events import partition_name
 from brokerdemo.common.internal_topics import OFFSETS_TOPIC
 from brokerdemo.common.plurals import plural, some
+from brokerdemo.common.suggestions import suggest
 from brokerdemo.common.topic_partition import PartitionKey
 from brokerdemo.kafka.api.groups import ListedGroup
 from brokerdemo.kafka.api.list_offsets import EARLIEST, LATEST
@@ -28,7 +29,6 @@ from brokerdemo.kafka.errors import ErrorCode, KafkaError
 Name = Annotated[str, typer.Argument(metavar="GROUP", description="Consumer group id.", show_default=False)]
 Ends = dict[PartitionKey, int | Unavailable]
 """The high watermark of each partition that a group reads."""
-LIST = "brokerdemo groups list"
 WATCH_EVERY_S = 0.5
 
 
@@ -57,7 +57,7 @@ def add(app: typer.Typer) -> None:
 def list_(bootstrap: opt.Bootstrap = "", client_config: opt.ClientConfig = "", as_json: opt.Json = False) -> None:
     """List consumer groups."""
     what = "the groups cannot be listed"
-    listed = kafka_admin.ask(bootstrap, client_config, what, "brokerdemo status", _list)
+    listed = kafka_admin.ask(bootstrap, client_config, what, suggest("status"), _list)
     if as_json:
         groups = [
             {"name": g.group_id, "state": g.group_state, "protocol_type": g.protocol_type, "protocol": g.group_type}
@@ -102,13 +102,19 @@ def describe(
     what = f"group {name} cannot be described"
     look_up = partial(_describe, name, is_local=not bootstrap)
     if not watch:
-        _show(name, kafka_admin.ask(bootstrap, client_config, what, LIST, look_up), as_json=as_json)
+        _show(
+            name, kafka_admin.ask(bootstrap, client_config, what, suggest("groups", "list"), look_up), as_json=as_json
+        )
         return
     screen.stop_when_output_ends()
     redraw = screen.look().interactive and not as_json
     with screen.alternate_screen() if redraw else nullcontext():
         kafka_admin.ask(
-            bootstrap, client_config, what, LIST, partial(_watch, name, look_up, redraw=redraw, as_json=as_json)
+            bootstrap,
+            client_config,
+            what,
+            suggest("groups", "list"),
+            partial(_watch, name, look_up, redraw=redraw, as_json=as_json),
         )
     raise Interrupted
 
@@ -279,25 +285,27 @@ def reset_offsets(
     The group must have no active members.
     """
     begin = begin_at("--to", to)
-    again = opt.command("groups", "reset-offsets", name, "--to", to, *(("--topic", topic) if topic else ()))
+    again = ("groups", "reset-offsets", name, "--to", to, *(("--topic", topic) if topic else ()))
 
     async def work(admin: AdminClient) -> dict[PartitionKey, int]:
         _, known = await admin.cluster()
         group = await _group_to_reset(admin, name, topic, known)
         if group is not None and group.members:
             why = "they would overwrite the new offsets"
-            raise ClusterError(Code.CONFLICT, f"group {name} has members", why, f"stop them, then {again}")
+            raise ClusterError(Code.CONFLICT, f"group {name} has members", why, f"stop them, then {suggest(*again)}")
         read = group.offsets if group is not None else {}
         chosen = [(t, number) for t, number in sorted(known) if (t == topic if topic else (t, number) in read)]
         if not chosen:
             why = await kafka_admin.why_missing(admin, topic) if topic else "it has committed no offsets"
-            do = "brokerdemo topics list" if topic else f"{again} --topic TOPIC"
+            do = suggest("topics", "list") if topic else suggest(*again, "--topic", "TOPIC")
             raise ClusterError(Code.NOT_FOUND, f"group {name} has nothing to reset", why, do)
         offsets = await _places(admin, chosen, begin)
         await admin.commit(name, offsets)
         return offsets
 
-    committed = kafka_admin.ask(bootstrap, client_config, f"the offsets of group {name} cannot be set", LIST, work)
+    committed = kafka_admin.ask(
+        bootstrap, client_config, f"the offsets of group {name} cannot be set", suggest("groups", "list"), work
+    )
     rows = [(*partition, offset) for partition, offset in sorted(committed.items())]
     if as_json:
         partitions = [dict(zip(("topic", "partition", "offset"), row, strict=True)) for row in rows]

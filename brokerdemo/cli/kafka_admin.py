@@ -15,6 +15,7 @@ from brokerdemo.cluster.control_socket.verbs import Call
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.internal_topics import OWN_TOPICS
 from brokerdemo.common.plurals import some
+from brokerdemo.common.suggestions import suggest
 from brokerdemo.kafka.client.admin import AdminClient
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 lazy from brokerdemo.cluster.kafka_admin import KafkaAdmin
@@ -63,7 +64,7 @@ def ask[T](
             except KafkaError as error:
                 if topic is not None and error.code is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:
                     why = await why_missing(admin, topic)
-                    raise ClusterError(Code.NOT_FOUND, what, why, "brokerdemo topics list") from None
+                    raise ClusterError(Code.NOT_FOUND, what, why, suggest("topics", "list")) from None
                 raise failure(what, error, do) from None
         return answer
 
@@ -93,6 +94,6 @@ def answer[Reply](call: Call[Reply], bootstrap: str, client_config: str) -> Repl
     if "scope" in call.arguments:
         subject = scope = Scope(call.arguments["scope"])
         topic = scope.name if scope.kind == "topic" else None
-    what, do = f"{subject}: {call.verb.replace('_', ' ')} failed", "brokerdemo topics list"
+    what, do = f"{subject}: {call.verb.replace('_', ' ')} failed", suggest("topics", "list")
     within_ms = None if call.verb == "topics_create" else call.arguments.get("within_ms")
     return ask(bootstrap, client_config, what, do, lambda admin: call.run_on(KafkaAdmin(admin)), within_ms, topic)

@@ -18,6 +18,7 @@ from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.common.errors import ClusterError, Code, cause
 from brokerdemo.common.plurals import plural
+from brokerdemo.common.suggestions import suggest
 from brokerdemo.kafka.api.metadata import MetadataResponseTopic
 from brokerdemo.kafka.client.client_config import SERVER_KEYS, ClientConfig, parse_bootstrap
 from brokerdemo.kafka.client.connection import Address, ConnectionEnded, Connections
@@ -77,7 +78,7 @@ def check_topic(name: str) -> None:
     try:
         check_topic_name(name)
     except ValueError as error:
-        raise opt.usage(str(error), "brokerdemo topics list") from None
+        raise opt.usage(str(error), suggest("topics", "list")) from None
 
 
 def find(bootstrap: str, config_path: str = "") -> Access:
@@ -154,14 +155,14 @@ async def _reach(connections: Connections, cluster: Access) -> None:
     if failure := connections.login_failure():
         raise ClusterError(Code.NOT_FOUND, f"cannot log in at {cluster}", failure, "check the --client-config file")
     raise ClusterError(
-        Code.NOT_FOUND, f"no Kafka broker answers at {cluster}", why, "check the address, or brokerdemo status"
+        Code.NOT_FOUND, f"no Kafka broker answers at {cluster}", why, f"check the address, or {suggest('status')}"
     )
 
 
 async def find_topic(topic: str, connections: Connections, *, create: bool) -> MetadataResponseTopic:
     """Return a topic's metadata, retrying while it is being created. Raise ClusterError if unavailable."""
     error, is_missing, hint = ErrorCode.BROKER_NOT_AVAILABLE, False, ""
-    do = opt.command("topics", "create", topic)
+    do = suggest("topics", "create", topic)
     with trio.move_on_after(FOUND_WITHIN_S):
         while True:
             with suppress(ConnectionEnded):
@@ -181,7 +182,7 @@ async def find_topic(topic: str, connections: Connections, *, create: bool) -> M
                     break
             await trio.sleep(RETRY_S)
     if error is ErrorCode.BROKER_NOT_AVAILABLE:
-        do = "brokerdemo status"
+        do = suggest("status")
     raise ClusterError(Code.NOT_FOUND, f"the topic {topic!r} cannot be used{hint}", error.message, do)
 
 

@@ -13,6 +13,7 @@ from brokerdemo.cli.interruptions import reading_back
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.process_names import process_name
+from brokerdemo.common.suggestions import suggest
 lazy from brokerdemo.cluster.control_socket.client import ControlClient
 lazy from brokerdemo.cluster.replies import FaultsReply, ResumeReply
 lazy from brokerdemo.faults.kinds import damage_of
@@ -78,7 +79,7 @@ def kill(
     signal = signal.upper().removeprefix("SIG")
     if signal not in ("KILL", "TERM", "INT", "STOP"):
         raise opt.usage(
-            f"{signal!r} is not a signal for kill; use KILL, TERM, INT or STOP", "brokerdemo kill 3 -s TERM"
+            f"{signal!r} is not a signal for kill; use KILL, TERM, INT or STOP", suggest("kill", "3", "-s", "TERM")
         )
     damage = damage_of(lose_disk=lose_disk, power_cut=power_cut)
     within_ms = opt.duration_ms(within, "--within")
@@ -145,7 +146,7 @@ def live_incident(client: ControlClient, name: str, *, verbose: bool = False) ->
 
 def show_summary(faults: Sequence[FaultReport], incident: IncidentReport | None) -> None:
     """Print the summary of the faults of one command."""
-    show(summary_of(faults, incident), f"brokerdemo timeline {faults[0]['fault']}")
+    show(summary_of(faults, incident), suggest("timeline", faults[0]["fault"]))
 
 
 def show_stop(report: StopReport) -> None:
@@ -155,7 +156,7 @@ def show_stop(report: StopReport) -> None:
     drains = [stop for stop in stops if stop["action"] == "drain" and set(stop["brokers"]) >= set(report["brokers"])]
     command = [*drains[-1:], report] if report["action"] == "remove" else [report]
     has_more = incident is not None and len(incident["reports"]) + len(stops) > len(command)
-    show(summary_of(command), *([f"brokerdemo timeline {report['stop']}"] if has_more else []))
+    show(summary_of(command), *([suggest("timeline", report["stop"])] if has_more else []))
 
 
 def show(timeline: Timeline, *more: str) -> None:

@@ -20,6 +20,7 @@ from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.events import find_place, time_of_day
 from brokerdemo.cluster import state_dir
 from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.common.suggestions import suggest
 from brokerdemo.common.visible_text import visible_line
 
 FOLLOW_EVERY_S = 0.1
@@ -64,13 +65,13 @@ def logs(
     The logs of brokers, coordination servers and the supervisor are merged in time order.
     """
     if level not in _LEVELS:
-        raise opt.usage(f"--level {level!r}: choose from {', '.join(_LEVELS)}", "brokerdemo logs --level warning")
+        raise opt.usage(f"--level {level!r}: choose from {', '.join(_LEVELS)}", suggest("logs", "--level", "warning"))
     last = opt.whole_if_given(tail, "--tail")
     try:
         pattern = re.compile(grep) if grep else None
     except re.error as error:
         raise opt.usage(
-            f"--grep {grep!r} is not a regular expression: {error}", "brokerdemo logs --grep session"
+            f"--grep {grep!r} is not a regular expression: {error}", suggest("logs", "--grep", "session")
         ) from None
     place = find_place()
     reader = _Reader(place, targets or [])
@@ -126,7 +127,7 @@ class _Reader:
             if not any(_is_named(process, target) for process in processes):
                 known = ", ".join(sorted(process.removeprefix("broker ") for process in processes))
                 why = f"there are {known}; the log of a broker on another host is on that host"
-                raise ClusterError(Code.NOT_FOUND, f"{target!r} has no log", why, "brokerdemo logs 1")
+                raise ClusterError(Code.NOT_FOUND, f"{target!r} has no log", why, suggest("logs", "1"))
 
     def new_lines(self, *, unfinished: bool) -> Iterator[_Line]:
         """Yield the lines written since the last call. `unfinished` includes a last line that has no newline yet."""

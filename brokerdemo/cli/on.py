@@ -7,6 +7,7 @@ import typer
 from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cluster.control_socket import verbs
+from brokerdemo.common.suggestions import suggest
 from brokerdemo.faults.active import lasting_fault
 from brokerdemo.kafka.request_faults import ACTIONS, SIGNALS_CLIENT, Action
 
@@ -85,9 +86,9 @@ def on(
     signals = next((action for action in SIGNALS_CLIENT if f":{action}" in point), None)
     if bool(signals) != bool(pid):
         what = f"{signals} needs --pid, the client" if signals else f"--pid is only for {', '.join(SIGNALS_CLIENT)}"
-        raise opt.usage(what, "brokerdemo on OffsetCommit:before:kill_client --pid 4711")
+        raise opt.usage(what, suggest("on", "OffsetCommit:before:kill_client", "--pid", "4711"))
     if signals is Action.PAUSE_CLIENT and "=" not in point:
-        raise opt.usage("pause_client needs a duration", f"brokerdemo on Produce:before:pause_client=60s --pid {pid}")
+        raise opt.usage("pause_client needs a duration", suggest("on", "Produce:before:pause_client=60s", "--pid", pid))
     if f":{Action.SECOND_INSTANCE}" in point:
         raise opt.usage("only `explore` can start a second instance", "hold the request: on Heartbeat:before:hold")
     if topic and "@" in point:
@@ -105,4 +106,4 @@ def on(
         screen.emit({"faults": [armed]}, schema="brokerdemo.faults/1")
     else:
         screen.out(f"{armed['fault']}  {lasting_fault(armed)}")
-        screen.say(f"  once it triggers: brokerdemo timeline     to remove it: brokerdemo heal {armed['fault']}")
+        screen.say(f"  once it triggers: {suggest('timeline')}     to remove it: {suggest('heal', armed['fault'])}")

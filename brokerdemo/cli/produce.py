@@ -18,6 +18,7 @@ from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.app import Interrupted
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.plurals import plural, some
+from brokerdemo.common.suggestions import suggest
 from brokerdemo.kafka.api.metadata import MetadataResponseTopic
 from brokerdemo.kafka.client.connection import Connections
 from brokerdemo.kafka.client.event_loops import ProducerLoop
@@ -90,7 +91,7 @@ def produce(
     A topic that does not exist is created, if the cluster allows that.
     """
     kafka_client.check_topic(topic)
-    headers = opt.pairs(header or [], opt.command("produce", topic, "-H", "source=shell"))
+    headers = opt.pairs(header or [], suggest("produce", topic, "-H", "source=shell"))
     record_of = partial(
         _record_of,
         None if key is None else os.fsencode(key),
@@ -121,7 +122,7 @@ def _read_stdin() -> bytes:
     try:
         return os.read(STDIN, CHUNK_BYTES)
     except OSError as error:  # for example, stdin is a directory
-        raise opt.usage(f"stdin cannot be read: {error.strerror}", "brokerdemo produce TOPIC < FILE") from None
+        raise opt.usage(f"stdin cannot be read: {error.strerror}", f"{suggest('produce', 'TOPIC')} < FILE") from None
 
 
 class _Production:
@@ -164,7 +165,7 @@ class _Production:
             self._learn(await kafka_client.find_topic(self._topic, connections, create=True))
             if self._partition is not None and self._partition >= self._partitions:
                 what = f"{self._topic} has {plural(self._partitions, 'partition')}"
-                raise opt.usage(what, f"brokerdemo produce {self._topic}")
+                raise opt.usage(what, suggest("produce", self._topic))
             producer = self._producer
             producer.grow(self._partitions)
             sending = ProducerLoop(producer, connections, nursery, self._report)
@@ -293,7 +294,7 @@ class _Production:
         if unacked:
             what = f"{written}, and {plural(unacked, 'was', 'were')} not acknowledged"
             why = "the unacknowledged records may or may not have been stored"
-            raise ClusterError(Code.TIMED_OUT, what, why, "brokerdemo status", result=result)
+            raise ClusterError(Code.TIMED_OUT, what, why, suggest("status"), result=result)
         if self._input_error:
             why = f"the lines before it are written: {plural(acked, 'record')}"
             do = "" if self._binary else "to write bytes that are not text, add --binary"
@@ -303,7 +304,7 @@ class _Production:
             raise ClusterError(Code.TIMED_OUT, what, written, "a longer --within, or none", result=result)
         if self._lost_in:
             what = f"{written}, but some have since been lost in {some(sorted(self._lost_in))}"
-            raise ClusterError(Code.USAGE, what, "", "brokerdemo timeline", result=result)
+            raise ClusterError(Code.USAGE, what, "", suggest("timeline"), result=result)
         if as_json:
             screen.emit(result, schema="brokerdemo.produced/1")
         else:

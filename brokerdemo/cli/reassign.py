@@ -5,10 +5,9 @@ Plans use the JSON format of `kafka-reassign-partitions`.
 
 import json
 import math
-import shlex
 import sys
 from collections import defaultdict
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import starmap
@@ -30,16 +29,16 @@ from brokerdemo.common.copy_progress import Progress, amounts_of, describe, read
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.events import partition_name
 from brokerdemo.common.plurals import plural, some
+from brokerdemo.common.suggestions import suggest
 from brokerdemo.common.topic_partition import PartitionKey
 from brokerdemo.kafka.client.admin import AdminClient
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from coordination.text_files import FILE_BYTES_MAX, TextFileError, parse_json, read_bytes, read_stream
 lazy from brokerdemo.cluster.replies import Status
 
-APPLY = "brokerdemo reassign plan | brokerdemo reassign apply -"
-PLAN = "brokerdemo reassign plan --help"
-"""What to suggest after a bad plan. `APPLY` would move all topics, whichever ones that plan was meant for."""
-STATUS = "brokerdemo reassign status"
+PLAN = ("reassign", "plan", "--help")
+"""What to suggest after a bad plan. `plan | apply -` would move all topics, whichever ones that plan was meant for."""
+STATUS = ("reassign", "status")
 NO_TOPICS = "the cluster has no topics, or none that this user may see"
 PLAN_BYTES_MAX = 16 << 20
 """Enough for all partitions of a cluster of ours, in any layout. A plan for an external cluster may be larger."""
@@ -64,8 +63,12 @@ def add(app: typer.Typer) -> None:
             "brokerdemo reassign plan --brokers 1-3 > plan.json",
         )
     )(plan)
-    reassign.command(epilog=opt.examples(APPLY, "brokerdemo reassign apply plan.json --within 1m"))(apply)
-    reassign.command(epilog=opt.examples(STATUS))(status)
+    reassign.command(
+        epilog=opt.examples(
+            "brokerdemo reassign plan | brokerdemo reassign apply -", "brokerdemo reassign apply plan.json --within 1m"
+        )
+    )(apply)
+    reassign.command(epilog=opt.examples("brokerdemo reassign status"))(status)
     reassign.command(epilog=opt.examples("brokerdemo reassign cancel", "brokerdemo reassign cancel orders/0"))(cancel)
     app.add_typer(reassign, name="reassign", description="Move partition replicas between brokers.")
     app.command(
@@ -98,14 +101,14 @@ def plan(
     The plan moves as few replicas as possible. It is printed in the JSON format of kafka-reassign-partitions.
     """
     topics = topic or []
-    of_topics = opt.command("reassign", "plan", *(word for name in topics for word in ("--topic", name)))
+    of_topics = ("reassign", "plan", *(word for name in topics for word in ("--topic", name)))
     try:
         wanted = set(parse_broker_ids(brokers)) if brokers else set[int]()
     except ClusterError as error:
-        raise opt.usage(f"--brokers: {error.what}", f"{of_topics} --brokers 1-3") from None
+        raise opt.usage(f"--brokers: {error.what}", suggest(*of_topics, "--brokers", "1-3")) from None
 
     work = partial(_plan_moves, topics=set(topics), wanted=wanted, command=of_topics)
-    planned = kafka_admin.ask(bootstrap, client_config, "the moves cannot be planned", "brokerdemo status", work)
+    planned = kafka_admin.ask(bootstrap, client_config, "the moves cannot be planned", suggest("status"), work)
     assignments = sorted(planned.assignments.items())
     partitions = [{"topic": topic, "partition": number, "replicas": to} for (topic, number), to in assignments]
     plan = {"version": 1, "partitions": partitions}
@@ -114,20 +117,22 @@ def plan(
     else:
         screen.emit(plan)
     if planned.assignments:
-        again = f"{of_topics} --brokers {shlex.quote(brokers)}" if brokers else of_topics
-        screen.say(f"{plural(planned.moves, 'replica')} to copy.   move them: {again} | brokerdemo reassign apply -")
+        again = suggest(*of_topics, "--brokers", brokers) if brokers else suggest(*of_topics)
+        screen.say(
+            f"{plural(planned.moves, 'replica')} to copy.   move them: {again} | {suggest('reassign', 'apply', '-')}"
+        )
     else:
         screen.say("nothing to move: replicas and leaders are spread evenly already")
 
 
-async def _plan_moves(admin: AdminClient, *, topics: set[str], wanted: set[int], command: str) -> MovePlan:
+async def _plan_moves(admin: AdminClient, *, topics: set[str], wanted: set[int], command: Sequence[str]) -> MovePlan:
     """Spread `topics` over the `wanted` brokers. An empty set means all. `command` is for the advice in errors."""
     metadata, partitions = await admin.cluster()
     await _check_topics(admin, topics, {name for name, _ in partitions})
     racks = {broker.node_id: broker.rack or "" for broker in metadata.brokers}
     if unknown := sorted(wanted - racks.keys()):
         known = ", ".join(map(str, sorted(racks)))
-        raise ClusterError(Code.NOT_FOUND, f"no broker {unknown[0]}", f"brokers: {known}", "brokerdemo status")
+        raise ClusterError(Code.NOT_FOUND, f"no broker {unknown[0]}", f"brokers: {known}", suggest("status"))
 
     moving = await admin.moving()
     replicas: dict[PartitionKey, tuple[int, ...]] = {}
@@ -139,14 +144,14 @@ async def _plan_moves(admin: AdminClient, *, topics: set[str], wanted: set[int],
     for where, held in replicas.items():
         if 0 < len(wanted) < len(held):
             what = f"{partition_name(*where)} has {len(held)} replicas: list at least that many brokers"
-            raise opt.usage(what, f"{command} --brokers {screen.ids(sorted(racks))}")
+            raise opt.usage(what, suggest(*command, "--brokers", screen.ids(sorted(racks))))
 
     chosen = {broker: rack for broker, rack in racks.items() if not wanted or broker in wanted}
     gone = frozenset[int]().union(*replicas.values()) - chosen.keys()
     online = {where: held for where, held in replicas.items() if partitions[where].leader_id >= 0}
     if offline := sorted(replicas.keys() - online.keys()):
         names = some(starmap(partition_name, offline))
-        screen.warn(f"the plan leaves out {names}: there is no leader to copy from; see brokerdemo status")
+        screen.warn(f"the plan leaves out {names}: there is no leader to copy from; see {suggest('status')}")
     return spread_evenly(online, chosen, gone)
 
 
@@ -154,7 +159,7 @@ async def _check_topics(admin: AdminClient, named: set[str], known: set[str]) ->
     """Warn of each named topic that the metadata lacks. Raise ClusterError instead if it lacks them all."""
     reasons = [await kafka_admin.why_missing(admin, name) for name in sorted(named - known)]
     if named and named.isdisjoint(known):
-        raise ClusterError(Code.NOT_FOUND, "the moves cannot be planned", "\n".join(reasons), "brokerdemo topics list")
+        raise ClusterError(Code.NOT_FOUND, "the moves cannot be planned", "\n".join(reasons), suggest("topics", "list"))
     for reason in reasons if known else [NO_TOPICS]:
         screen.warn(reason)
 
@@ -162,12 +167,14 @@ async def _check_topics(admin: AdminClient, named: set[str], known: set[str]) ->
 def read_plan(content: bytes, name: str = "stdin") -> dict[PartitionKey, list[int] | None]:
     """Parse a plan into the replica list of each partition. Raise ClusterError, naming the file, if it is invalid."""
     if not content.strip():
-        raise ClusterError(Code.USAGE, "the plan is empty", "the command that generates it may have failed", PLAN)
+        raise ClusterError(
+            Code.USAGE, "the plan is empty", "the command that generates it may have failed", suggest(*PLAN)
+        )
     try:
         return _partitions_in(parse_json(content, name))
     except (ValueError, RecursionError) as error:
         why = str(error) if isinstance(error, TextFileError) else f"{name}: {error}"
-        raise ClusterError(Code.USAGE, "this is not a plan", why, PLAN) from None
+        raise ClusterError(Code.USAGE, "this is not a plan", why, suggest(*PLAN)) from None
 
 
 def _partitions_in(plan: object) -> dict[PartitionKey, list[int] | None]:
@@ -221,7 +228,7 @@ def apply(
         else:
             wanted = read_plan(read_bytes(file, bytes_max=bytes_max), file)
     except TextFileError as error:
-        raise ClusterError(Code.USAGE, "the plan cannot be read", str(error), PLAN) from None
+        raise ClusterError(Code.USAGE, "the plan cannot be read", str(error), suggest(*PLAN)) from None
     within_ms = opt.duration_ms(within, "--within")
 
     async def work(admin: AdminClient) -> list[str]:
@@ -236,7 +243,7 @@ def apply(
 
     with reassign_throttle.throttling(throttle, bootstrap, client_config) as limit:
         what = "the replicas cannot be moved"
-        unelected = kafka_admin.ask(bootstrap, client_config, what, STATUS, work, _limit_ms(within_ms))
+        unelected = kafka_admin.ask(bootstrap, client_config, what, suggest(*STATUS), work, _limit_ms(within_ms))
     _done("brokerdemo.reassigned/1", wanted.keys(), "in place", as_json=as_json)
     if unelected:
         say_unelected(unelected)
@@ -277,12 +284,14 @@ async def _move(
     if wanted:
         rejected = await admin.move(wanted, throttle.rate)
         if rejected:
-            raise _rejection(rejected, cannot, STATUS)
+            raise _rejection(rejected, cannot, suggest(*STATUS))
     follower = Follower(admin, wanted.keys(), is_local=is_local)
     default_ms = math.inf if throttle.rate > 0 else WITHIN_MS
     timeout = Timeout(within_ms, default_ms, lambda obstacle: screen.say_obstacle(str(obstacle)))
     if unmet := await wait_until(None, follower.check, timeout, lambda: follower.obstacle):
-        raise unmet.error("the replicas have not all moved", STATUS, "" if throttle.started else "the move continues")
+        raise unmet.error(
+            "the replicas have not all moved", suggest(*STATUS), "" if throttle.started else "the move continues"
+        )
 
 
 async def _confirm(admin: AdminClient, expected: Mapping[PartitionKey, Collection[int]]) -> None:
@@ -305,7 +314,7 @@ async def _confirm(admin: AdminClient, expected: Mapping[PartitionKey, Collectio
     unmet = await wait_until(None, check, Timeout(None, METADATA_WITHIN_MS))
     if unmet and differences:
         what = "the reassignment was cancelled or replaced before it had finished"
-        raise ClusterError(Code.CONFLICT, what, some(differences, 3), STATUS)
+        raise ClusterError(Code.CONFLICT, what, some(differences, 3), suggest(*STATUS))
 
 
 def status(bootstrap: opt.Bootstrap = "", client_config: opt.ClientConfig = "", as_json: opt.Json = False) -> None:
@@ -319,7 +328,7 @@ def status(bootstrap: opt.Bootstrap = "", client_config: opt.ClientConfig = "", 
         return moving, progress, [*waits, str(obstacle)] if waits and obstacle else waits
 
     moving, progress, waits = kafka_admin.ask(
-        bootstrap, client_config, "the moves cannot be listed", "brokerdemo status", work
+        bootstrap, client_config, "the moves cannot be listed", suggest("status"), work
     )
     if as_json:
         partitions = [
@@ -383,7 +392,7 @@ def cancel(
         return chosen
 
     cancelled = kafka_admin.ask(
-        bootstrap, client_config, "the moves cannot be cancelled", STATUS, work, _limit_ms(within_ms)
+        bootstrap, client_config, "the moves cannot be cancelled", suggest(*STATUS), work, _limit_ms(within_ms)
     )
     _done("brokerdemo.reassign_cancelled/1", cancelled, "back where it was", as_json=as_json)
 
@@ -410,7 +419,7 @@ def elect(
     within_ms = opt.duration_ms(within, "--within")
     before = local_status() if unclean and not bootstrap else None
     work = partial(_elect, words=partitions, unclean=unclean)
-    result = kafka_admin.ask(bootstrap, client_config, "no leader was elected", "brokerdemo status", work, within_ms)
+    result = kafka_admin.ask(bootstrap, client_config, "no leader was elected", suggest("status"), work, within_ms)
     if unclean:
         _report_lost_records([partition_name(*where) for where in result.elected], before)
         _warn_of_kept_damage(before, partitions or ())
@@ -438,7 +447,7 @@ class _Elections(NamedTuple):
         what = "has no leader" if without_leader else otherwise
         reported = without_leader or self.rejected
         topic, _ = next(iter(reported))
-        return _rejection(reported, what, f"brokerdemo topics describe {topic}")
+        return _rejection(reported, what, suggest("topics", "describe", topic))
 
 
 async def _elect(admin: AdminClient, *, words: list[str] | None, unclean: bool) -> _Elections:
@@ -519,10 +528,10 @@ async def _chosen(admin: AdminClient, words: list[str] | None, known: Collection
             name, what = word.partition("/")[0], f"no partition {word} here"
             _, existing = await admin.cluster()
             if any(word in (topic, partition_name(topic, number)) for topic, number in existing):
-                raise ClusterError(Code.NOT_FOUND, f"{word} is not being reassigned", "", STATUS)
+                raise ClusterError(Code.NOT_FOUND, f"{word} is not being reassigned", "", suggest(*STATUS))
             if name in await admin.topic_ids():
-                raise ClusterError(Code.NOT_FOUND, what, "", STATUS)
+                raise ClusterError(Code.NOT_FOUND, what, "", suggest(*STATUS))
             why = await kafka_admin.why_missing(admin, name)
-            raise ClusterError(Code.NOT_FOUND, what, why, "brokerdemo topics list")
+            raise ClusterError(Code.NOT_FOUND, what, why, suggest("topics", "list"))
         chosen += named
     return sorted(set(chosen)) if words else sorted(known)

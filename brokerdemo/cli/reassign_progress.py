@@ -20,6 +20,7 @@ from brokerdemo.common.errors import ClusterError
 from brokerdemo.common.events import partition_name
 from brokerdemo.common.plurals import plural, some
 from brokerdemo.common.process_names import processes_are
+from brokerdemo.common.suggestions import suggest
 from brokerdemo.common.topic_partition import PartitionKey, TopicPartition
 from brokerdemo.kafka.api.metadata import (
     DESCRIBE_LOG_DIRS,
@@ -160,7 +161,7 @@ class Follower:
         for where in moving.keys() & partitions.keys():
             absent |= _needed_and_absent(partitions[where], moving[where], live)
         if down := absent - self._seen_live:  # a broker that has just left may be restarting
-            return Obstacle(f"{processes_are(down)} needed, but not live", "brokerdemo status")
+            return Obstacle(f"{processes_are(down)} needed, but not live", suggest("status"))
         return None
 
 

@@ -21,6 +21,7 @@ from brokerdemo.cli import shared_options as opt
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.events import partition_name
 from brokerdemo.common.plurals import plural, some
+from brokerdemo.common.suggestions import suggest
 from brokerdemo.common.topic_partition import PartitionKey
 from brokerdemo.kafka.client.admin import AdminClient
 from brokerdemo.kafka.errors import ErrorCode
@@ -102,7 +103,7 @@ class Throttle:
         if throttled and not only_changes_rate:
             why = f"a throttle applies to {some(partition_name(*where) for where in sorted(throttled))}"
             why += ", and Kafka has only one rate for each broker"
-            raise ClusterError(Code.CONFLICT, "another move is in progress", why, opt.command("reassign", "status"))
+            raise ClusterError(Code.CONFLICT, "another move is in progress", why, suggest("reassign", "status"))
         has_nothing_to_lift = self.rate == UNTHROTTLED and not throttled
         if not copies or has_nothing_to_lift:
             return

@@ -14,6 +14,7 @@ from brokerdemo.cli import shared_options as opt
 from brokerdemo.cluster import state_dir, stored_options
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.common.suggestions import suggest
 lazy from brokerdemo.cluster.processes.security_files import read_client_settings
 lazy from brokerdemo.testing.harness.fixtures.shell_fixture import STEADY_WITHIN, ShellFixture
 
@@ -61,7 +62,7 @@ def reset(
             Code.CONFLICT,
             "reset would delete data that is meant to outlive this cluster",
             "the cluster was started with --data or --connect, or on data that `down --keep-data` had kept",
-            "brokerdemo reset --heal-only\nor to delete all records: brokerdemo reset --yes",
+            f"{suggest('reset', '--heal-only')}\nor to delete all records: {suggest('reset', '--yes')}",
         )
     if not (heal_only or yes or _is_for_tests(place, started, bootstrap)):
         question = f'Delete all records, consumer groups and settings of the cluster "{place.name}"?'
@@ -96,7 +97,7 @@ def _check_is_cluster_of_tests(place: state_dir.StateDir, bootstrap: str) -> Non
         Code.CONFLICT,
         f'KAFKA_BOOTSTRAP_SERVERS does not name the cluster "{place.name}", so nothing was reset',
         f"your tests use {bootstrap}",
-        f"brokerdemo reset --cluster {meant}\nor set BROKERDEMO_CLUSTER",
+        f"{suggest('reset', '--cluster', meant)}\nor set BROKERDEMO_CLUSTER",
     )
 
 

@@ -22,11 +22,10 @@ import shutil
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Any, TextIO
 
 from brokerdemo.cli import COMMANDS
-from brokerdemo.cli.suggestions import Scope
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.visible_text import visible_line, visible_lines
 from coordination.closed_pipes import check_reader
@@ -54,7 +53,6 @@ class Look:
 
 
 _look: Look | None = None
-_scope = Scope()
 _output_error: OSError | None = None
 _stops_with_output = False
 
@@ -94,25 +92,9 @@ def program() -> str:
     return shlex.quote(typed)
 
 
-def note_scope(**options: str) -> None:
-    """Remember options of the typed command that suggested commands must keep. They are the fields of `Scope`."""
-    global _scope
-    _scope = replace(_scope, **options)
-
-
-def forget_scope() -> None:
-    global _scope
-    _scope = Scope()
-
-
-def in_scope(text: str) -> str:
-    """Complete each suggested command in `text` with the options that have selected the cluster."""
-    return _scope.complete(text)
-
-
-def typeable(text: str) -> str:
-    """Complete each suggested command in `text` with `program()` and the user's cluster, so that it can be pasted."""
-    return _COMMAND.sub(lambda _: program(), in_scope(text))
+def typeable(text: str, *options: str) -> str:
+    """Begin each command in `text` with `program()` and these global options, so that it can be pasted."""
+    return _COMMAND.sub(lambda _: " ".join([program(), *options]), text)
 
 
 _COMMAND = re.compile(rf"(?:(?<![\w/])|(?<={_PLAIN}))brokerdemo(?= (?:{'|'.join(COMMANDS)})\b)")

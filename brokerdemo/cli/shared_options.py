@@ -6,7 +6,6 @@ takes longer to load than most commands take to run.
 
 import inspect
 import re
-import shlex
 import sys
 from collections.abc import Callable, Sequence
 from functools import wraps
@@ -20,6 +19,7 @@ from brokerdemo.cluster.control_socket.client import ControlClient
 from brokerdemo.common import redaction
 from brokerdemo.common.durations import parse_ms
 from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.common.suggestions import SELECTION, Selection, suggest
 
 LAPTOP_BROKERS_MAX = 50
 INT32_MAX = (1 << 31) - 1
@@ -48,8 +48,8 @@ def timeout(default: str) -> Any:
     return typer.Option("--within", metavar="DURATION", description=f"Give up after this time (default: {default}).")
 
 
-def _note_scope(parameter: typer.CallbackParam, value: str) -> str:
-    screen.note_scope(**{str(parameter.name): value})
+def _note_selection(parameter: typer.CallbackParam, value: str) -> str:
+    SELECTION.set(SELECTION.get()._replace(**{str(parameter.name): value}))
     return value
 
 
@@ -77,7 +77,7 @@ Bootstrap = Annotated[
         "--bootstrap",
         metavar="HOST:PORT,...",
         description="Connect to this Kafka cluster instead of the local one.",
-        callback=_note_scope,
+        callback=_note_selection,
     ),
 ]
 ClientConfig = Annotated[
@@ -87,7 +87,7 @@ ClientConfig = Annotated[
         "--client-config",
         metavar="FILE",
         description="Read TLS and SASL settings from a client.properties or kcat.conf file.",
-        callback=_note_scope,
+        callback=_note_selection,
     ),
 ]
 
@@ -179,8 +179,8 @@ def confirm_many_brokers(total: int) -> None:
 
 
 def command(*words: object) -> str:
-    """Return a shell-quoted `brokerdemo` command line to suggest to the user."""
-    return shlex.join(["brokerdemo", *map(str, words)])
+    """Return a command line with only these words, such as the typed one. `suggest` would add the user's cluster."""
+    return Selection().command(*map(str, words))
 
 
 def usage(what: str, do: str) -> ClusterError:
@@ -225,4 +225,4 @@ def refuse_external(command: str) -> None:
 
 def external_error(command: str) -> ClusterError:
     what = f"`{command}` does not work on an external cluster"
-    return ClusterError(Code.CONFLICT, what, "a scenario or a test is using one", "brokerdemo status")
+    return ClusterError(Code.CONFLICT, what, "a scenario or a test is using one", suggest("status"))

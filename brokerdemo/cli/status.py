@@ -18,6 +18,7 @@ from brokerdemo.common.durations import clock
 from brokerdemo.common.errors import Code
 from brokerdemo.common.plurals import noun_for
 from brokerdemo.common.process_names import processes_name
+from brokerdemo.common.suggestions import suggest
 from brokerdemo.observe.statements.types import ProcessesAre
 from coordination.connect_string import host_and_port
 lazy from brokerdemo.cluster.replies import BrokerProcess, BrokerStatus, ExternalStatus, MemberStatus, Status
@@ -57,7 +58,7 @@ def status(
     _show(reply, wide=wide, as_json=as_json)
     if check and (problems := _problems(reply)):
         raise PrintedError(
-            Code.UNHEALTHY, "the cluster is not healthy", "\n".join(problems), "brokerdemo status --wide"
+            Code.UNHEALTHY, "the cluster is not healthy", "\n".join(problems), suggest("status", "--wide")
         )
 
 

@@ -12,6 +12,7 @@ from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.health import degraded, partitions_of
 from brokerdemo.common.plurals import plural, some
 from brokerdemo.common.process_names import processes_are, processes_name
+from brokerdemo.common.suggestions import suggest
 lazy from brokerdemo.cli import kafka_admin
 lazy from brokerdemo.cluster.kafka_admin import wait_led
 lazy from brokerdemo.cluster.replies import DescribedTopic
@@ -68,7 +69,7 @@ def create(
             name=name,
             partitions=opt.whole(partitions, "--partitions", 1, opt.INT32_MAX),
             rf=opt.whole(rf, "--replication-factor", 1, verbs.RF_MAX),
-            configs=opt.pairs(config or [], opt.command("topics", "create", name, "-c", "retention=1h")),
+            configs=opt.pairs(config or [], suggest("topics", "create", name, "-c", "retention=1h")),
             within_ms=opt.duration_ms(within, "--within"),
         ),
         bootstrap,
@@ -89,7 +90,7 @@ def list_(bootstrap: opt.Bootstrap = "", client_config: opt.ClientConfig = "", a
         return
     if not reply["topics"]:
         visible = " that this user may see" if client_config else ""
-        screen.say(f"no topics{visible}.   create one: brokerdemo topics create orders -p 6 -r 3")
+        screen.say(f"no topics{visible}.   create one: {suggest('topics', 'create', 'orders', '-p', '6', '-r', '3')}")
         return
     rows = [
         (topic["name"], len(parts), _replication_factor(parts), *degraded(parts))
@@ -119,7 +120,7 @@ def describe(
     if style not in ("table", "kafka", "json"):
         raise opt.usage(
             f"--format {style!r}: choose from table, kafka and json",
-            opt.command("topics", "describe", name, "--format", "kafka"),
+            suggest("topics", "describe", name, "--format", "kafka"),
         )
     topic = ask(verbs.topics_describe(name=name), bootstrap, client_config)
     if as_json or style == "json":
@@ -197,7 +198,7 @@ def alter(
     within: opt.Within = "",
 ) -> None:
     """Add partitions to a topic or change its settings."""
-    example = opt.command("topics", "alter", name, "-p", "12", "-c", "retention=10m")
+    example = suggest("topics", "alter", name, "-p", "12", "-c", "retention=10m")
     count = opt.whole_if_given(partitions, "--partitions", 1, opt.INT32_MAX)
     settings: dict[str, str | None] = {**opt.pairs(config or [], example), **dict.fromkeys(unset or ())}
     if not count and not settings:
@@ -209,7 +210,7 @@ def alter(
         reply["settings"] = ask(call, bootstrap, client_config)["settings"]
     if count:
         reply["partitions"] = count
-        what, do = f"topic {name} cannot get more partitions", opt.command("topics", "describe", name)
+        what, do = f"topic {name} cannot get more partitions", suggest("topics", "describe", name)
 
         async def add_partitions(admin: AdminClient) -> None:
             await admin.create_partitions(name, count)
@@ -236,7 +237,7 @@ def delete(
 ) -> None:
     """Delete a topic and all its records."""
     if not yes:
-        opt.confirm(f"Delete topic {name}?", opt.command("topics", "delete", name, "-y"))
+        opt.confirm(f"Delete topic {name}?", suggest("topics", "delete", name, "-y"))
     within_ms = opt.duration_ms(within, "--within")
     reply = ask(verbs.topics_delete(name=name, within_ms=within_ms), bootstrap, client_config)
     if as_json:
@@ -266,4 +267,4 @@ def rebalance(within: Annotated[str, opt.timeout("10m")] = "", as_json: opt.Json
 
 def say_unelected(partitions: Collection[str]) -> None:
     """Name the step that gives these partitions their preferred leaders without the controller's delay."""
-    screen.say(f"  the first replica does not lead {some(partitions)} yet; to elect it now: brokerdemo elect")
+    screen.say(f"  the first replica does not lead {some(partitions)} yet; to elect it now: {suggest('elect')}")

@@ -27,6 +27,7 @@ from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.events import UNSAFE
 from brokerdemo.common.redaction import shown_value
+from brokerdemo.common.suggestions import suggest
 lazy from brokerdemo.broker.settings.assignments import shown_settings
 lazy from brokerdemo.cli import dashboard
 lazy from brokerdemo.cluster.replies import UpReply
@@ -178,19 +179,19 @@ def _print_ready(wanted: UpOptions, result: UpReply, dashboard_url: str | None, 
     granted_ms = result["session_timeout_ms"]
     asked = f" (asked for {wanted.session_timeout_ms} ms, granted by the service)"
     screen.say(f"Session timeout {granted_ms} ms{asked if granted_ms != wanted.session_timeout_ms else ''}: {sets}.")
-    flag = "" if wanted.name == state_dir.DEFAULT_NAME else f" --cluster {wanted.name}"
+    flag = () if wanted.name == state_dir.DEFAULT_NAME else ("--cluster", wanted.name)
     addresses = bootstrap(result["brokers"][:3])
     secure = result["client_settings"]
     rows = {
         "open": dashboard_url,
-        "watch": f"brokerdemo status --watch{flag}     in the browser: brokerdemo dashboard{flag}",
-        "break it": f"brokerdemo kill master{flag}",
+        "watch": f"{suggest('status', '--watch', *flag)}     in the browser: {suggest('dashboard', *flag)}",
+        "break it": suggest("kill", "master", *flag),
         "brokers": addresses,
         **{name: listed for name, listed in result.get("listeners", {}).items() if not listed.startswith(addresses)},
         "ZooKeeper": result["connect"],
         "secure": secure and f"settings for clients in {secure}",
-        "data": result["data_reused"] and not wanted.data and f"kept until: brokerdemo down --delete-data{flag}",
-        "stop": f"brokerdemo down{flag}" if detach else "Ctrl-C (twice: kill)     d: detach, the cluster stays",
+        "data": result["data_reused"] and not wanted.data and f"kept until: {suggest('down', '--delete-data', *flag)}",
+        "stop": suggest("down", *flag) if detach else "Ctrl-C (twice: kill)     d: detach, the cluster stays",
     }
     screen.say()
     for label, text in rows.items():

@@ -25,6 +25,7 @@ from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.control_socket.client import Answers, ControlClient, decode
 from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.common.suggestions import suggest
 
 
 def watch(name: str, announce: Callable[[], None], *, as_json: bool) -> int:
@@ -57,7 +58,7 @@ def watch(name: str, announce: Callable[[], None], *, as_json: bool) -> int:
                 if not typed:
                     raise ReaderGone  # the terminal was closed
                 if typed.startswith(b"d"):
-                    screen.say(f'Detached; cluster "{name}" stays up.   stop it: brokerdemo down --cluster {name}')
+                    screen.say(f'Detached; cluster "{name}" stays up.   stop it: {suggest("down", "--cluster", name)}')
                     return Code.OK
             if answers.fileno() not in ready:
                 continue

@@ -17,6 +17,7 @@ from brokerdemo.cli import shared_options as opt
 from brokerdemo.cluster.up_options import KAFKA_VERSIONS, UpOption, UpOptions, up_options
 from brokerdemo.common.durations import parse_ms
 from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.common.suggestions import suggest
 lazy from brokerdemo.broker.settings.assignments import as_written, check_initial_settings, select, unreadable_error
 lazy from brokerdemo.broker.settings.model import CLUSTER
 lazy from brokerdemo.broker.settings.pasted import read_pasted, without_comments
@@ -111,7 +112,7 @@ def parse_fields(settings: Mapping[str, Setting]) -> dict[str, Any]:
             elif text:
                 values[field] = option.read(text)
         except ValueError as error:
-            example = f"brokerdemo up --{option.name} {option.default or option.metavar}"
+            example = suggest("up", f"--{option.name}", option.default or option.metavar)
             raise opt.usage(f"{origin}: {error}", f"{option.name} = true" if option.is_flag else example) from None
         except ClusterError as error:
             what = error.what.removeprefix(f"{origin}: ")

@@ -8,6 +8,7 @@ import typer
 from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cluster.control_socket import verbs
+from brokerdemo.common.suggestions import suggest
 from coordination.__main__ import main as coordination
 
 
@@ -36,6 +37,5 @@ def zk(
     opt.refuse_external("zk")
     connect = opt.client().call(verbs.status(brief=True))["coordination"]["connect"]
     signal.signal(signal.SIGINT, signal.default_int_handler)
-    raise typer.Exit(
-        coordination(["cli", "-c", connect, f"--program={screen.typeable('brokerdemo zk')}", *(words or [])])
-    )
+    program = screen.typeable(suggest("zk"))
+    raise typer.Exit(coordination(["cli", "-c", connect, f"--program={program}", *(words or [])]))

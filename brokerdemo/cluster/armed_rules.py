@@ -24,6 +24,7 @@ from brokerdemo.cluster.processes.host import start_time
 from brokerdemo.cluster.replies import ActiveFault
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.event_types import FaultCause, RequestFaultStruck
+from brokerdemo.common.suggestions import suggest
 from brokerdemo.faults.kinds import Kill, RequestFault
 from brokerdemo.kafka.request_faults import HOLDS, Action, Rule
 from brokerdemo.observe.fault_report import FaultReport
@@ -109,7 +110,7 @@ class RequestFaults:
         """Wait until a rule has been triggered `at_least` times, including any kills, and return the fault reports."""
         armed = self._known.get(name)
         if armed is None:
-            raise ClusterError(Code.NOT_FOUND, f"no request fault {name!r}", "", "brokerdemo status")
+            raise ClusterError(Code.NOT_FOUND, f"no request fault {name!r}", "", suggest("status"))
         while len(armed.faults) < at_least:
             await self._log.wait_change()
         return armed.faults

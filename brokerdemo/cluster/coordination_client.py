@@ -21,6 +21,7 @@ from brokerdemo.cluster.processes.broker_processes import LocalBrokers
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.event_types import ControllerElected, ControllerEvent, LeaderStarted
 from brokerdemo.common.events import partition_name
+from brokerdemo.common.suggestions import suggest
 from brokerdemo.observe.model.entities import Broker
 from brokerdemo.observe.model.updates.znodes import compare
 from coordination import connect_string
@@ -129,7 +130,7 @@ class CoordinationClient:
                 Code.UNHEALTHY,
                 f"{what}: the coordination service does not answer",
                 str(error),
-                "brokerdemo status, then try again",
+                f"{suggest('status')}, then try again",
             ) from error
 
     @property
@@ -142,7 +143,7 @@ class CoordinationClient:
         state, fresh = await self.read_or_last_known()
         if not fresh:
             raise ClusterError(
-                Code.UNHEALTHY, f"the coordination service at {self.connect} does not answer", "", "brokerdemo status"
+                Code.UNHEALTHY, f"the coordination service at {self.connect} does not answer", "", suggest("status")
             )
         return state
 

@@ -7,7 +7,6 @@ the state directory. A start that fails puts everything back.
 
 import itertools
 import os
-import shlex
 import shutil
 import sys
 from contextlib import suppress
@@ -19,6 +18,7 @@ from brokerdemo.cluster import state_dir, stored_options
 from brokerdemo.cluster.state_dir import OPTIONS_FILE, StateDir
 from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.common.suggestions import suggest
 from coordination.durable_file import replace_file
 
 
@@ -81,7 +81,7 @@ class DataDirectories:
             self._write_options(stored_options.encode(self._options, racks))
         except OSError as error:
             what = f"the data directory {self.root} cannot be used"
-            raise ClusterError(Code.ENVIRONMENT, what, str(error.strerror), "brokerdemo up --data ./data") from None
+            raise ClusterError(Code.ENVIRONMENT, what, str(error.strerror), suggest("up", "--data", "./data")) from None
         self._is_prepared = True
         return warning
 
@@ -169,7 +169,7 @@ def reopen_command(name: str, root: Path, recorded: list[str] | None = None) -> 
         arguments = [*_detached(name), "--reopen"]
     else:
         arguments = recorded or [*_detached(name), *_selecting(_broker_ids(_directories(root)))]
-    return shlex.join(["brokerdemo", "up", *arguments, "--data", os.fspath(root)])
+    return suggest("up", *arguments, "--data", root)
 
 
 def _detached(name: str) -> list[str]:

@@ -14,6 +14,7 @@ from brokerdemo.cluster.replies import AwaitReply, EmitReply, EventsReply
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.event_types import Event
 from brokerdemo.common.events import matches
+from brokerdemo.common.suggestions import suggest
 from brokerdemo.observe.fault_report import FaultReport, IncidentReport, Row
 from brokerdemo.observe.incident import incident_of
 from brokerdemo.observe.model.stop import Stop
@@ -44,7 +45,7 @@ class EventRequests:
                     return {"event": record.event}
         last = ", ".join(f"{e.get('source')} {e['event']}" for e in self.log.kept(self.log.last_seq - 10))
         what = f"no event {event} within {timeout.ms:.0f} ms"
-        raise ClusterError(Code.TIMED_OUT, what, f"the last ones were: {last}", "brokerdemo events -f")
+        raise ClusterError(Code.TIMED_OUT, what, f"the last ones were: {last}", suggest("events", "-f"))
 
     async def emit(self, *, event: Mapping[str, Any]) -> EmitReply:
         if not isinstance(event.get("event"), str) or not event["event"]:
@@ -69,7 +70,7 @@ class EventRequests:
             return latest[-1].injected["seq"] - 1 if latest else 0
         if isinstance(since, str):
             what = f"since={since!r} is neither a seq nor last-fault"
-            raise ClusterError(Code.USAGE, what, "", "brokerdemo events --since last-fault")
+            raise ClusterError(Code.USAGE, what, "", suggest("events", "--since", "last-fault"))
         return self.log.last_seq if since is None else since
 
 

@@ -27,6 +27,7 @@ from brokerdemo.cluster.targets import COORDINATION, Target
 from brokerdemo.common import event_types as ev
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.event_types import BaseEvent, FaultCause
+from brokerdemo.common.suggestions import suggest
 from brokerdemo.faults.base import DiskFault, FaultKind
 from brokerdemo.faults.kinds import Deletion, Exit, Pause, kind_of
 from brokerdemo.observe.model.cluster_model import Update, roles_of
@@ -152,10 +153,10 @@ class FaultInjector:
         if process is None or not process.alive:
             # Under Kafka's election, the restart of a broker that has lost data can lose more. `status` knows when.
             state = self._brokers.log.model.state
-            do = "brokerdemo status" if state.is_like_kafka and state.damages else f"brokerdemo restart {target}"
+            do = suggest("status") if state.is_like_kafka and state.damages else suggest("restart", target)
             raise ClusterError(Code.CONFLICT, f"{name} is already dead", "", do)
         if kind is Pause and process.paused and self.pause_of(target) is not None:
-            raise ClusterError(Code.CONFLICT, f"{name} is already paused", "", f"brokerdemo resume {target}")
+            raise ClusterError(Code.CONFLICT, f"{name} is already paused", "", suggest("resume", target))
 
     def _describe(
         self,
@@ -289,7 +290,7 @@ class FaultInjector:
             return await self._end([name if name in active else self._model.fault(name).id for name in names])
         except ClusterError as error:
             why = f"heal takes the ids of faults, and the active ones are: {', '.join(active) or 'none'}"
-            raise ClusterError(error.code, error.what, why, "brokerdemo heal") from None
+            raise ClusterError(error.code, error.what, why, suggest("heal")) from None
 
     async def _end(self, names: Collection[str]) -> list[str]:
         events = [event for event in self.present if event["fault"] in names]

@@ -7,6 +7,7 @@ from brokerdemo.cluster.status_model import removed_brokers, topics_as_model
 from brokerdemo.common.events import JSON, in_display_order, partition_name
 from brokerdemo.common.plurals import some
 from brokerdemo.common.process_names import processes_name
+from brokerdemo.common.suggestions import suggest
 from brokerdemo.common.topic_partition import TopicPartition
 from brokerdemo.observe.model.entities import (
     LastLeader,
@@ -22,7 +23,6 @@ lazy from brokerdemo.common.event_types import PartitionStatus
 lazy from brokerdemo.faults.active import are_cut, without_further_parts
 lazy from brokerdemo.faults.kinds import LoseDisk
 
-REASSIGN = "brokerdemo reassign plan | brokerdemo reassign apply -"
 CHANGING = {"restart": "restarting", "remove": "leaving", "add": "starting"}
 """The state of a broker that one of these commands is stopping or starting."""
 NAMED_MAX = 6
@@ -149,7 +149,7 @@ def lines_of(selected: Iterable[t.Condition]) -> list[str]:
 def _elect_command(partitions: Sequence[str]) -> str:
     names = in_display_order(partitions)
     chosen = names if len(names) <= NAMED_MAX else sorted({TopicPartition.parse(name).topic for name in names})
-    return f"brokerdemo elect --unclean {' '.join(chosen)}"
+    return suggest("elect", "--unclean", *chosen)
 
 
 def _advice_for_kafkas_election(offline: t.Offline, last_leader: LastLeader) -> Iterator[str]:
@@ -169,6 +169,11 @@ def _advice_for_kafkas_election(offline: t.Offline, last_leader: LastLeader) -> 
             yield f"    another live replica may have more records; to elect the next one, stop broker {first} first"
 
 
+def reassign_command() -> str:
+    """Return the command that spreads all replicas over the live brokers."""
+    return f"{suggest('reassign', 'plan')} | {suggest('reassign', 'apply', '-')}"
+
+
 def orphan_lines(status: Status) -> list[str]:
     """Say which partitions have replicas on removed brokers, and how to move them."""
     if not removed_brokers(status):
@@ -177,8 +182,8 @@ def orphan_lines(status: Status) -> list[str]:
     if not (orphans := on_removed_brokers(state, state.removed)):
         return []
     needed = max(len(state.partitions[TopicPartition.parse(name)].target) for name in orphans[0].subjects)
-    add = f"brokerdemo add {needed - len(state.brokers)}, then " if needed > len(state.brokers) else ""
-    return [*lines_of(orphans), f"  to move the replicas now: {add}{REASSIGN}"]
+    add = f"{suggest('add', needed - len(state.brokers))}, then " if needed > len(state.brokers) else ""
+    return [*lines_of(orphans), f"  to move the replicas now: {add}{reassign_command()}"]
 
 
 def problems(status: Status) -> list[str]:

@@ -12,6 +12,7 @@ from brokerdemo.cluster.scope import Scope
 from brokerdemo.cluster.waiting import Timeout, wait_until
 from brokerdemo.common.internal_topics import OWN_TOPICS
 from brokerdemo.common.plurals import some
+from brokerdemo.common.suggestions import suggest
 from brokerdemo.kafka.api.configs import ConfigSource, DescribeConfigsResourceResult, DescribeConfigsSynonym
 from brokerdemo.kafka.client.admin import SOON_S, AdminClient
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
@@ -130,7 +131,7 @@ async def wait_led(admin: AdminClient, name: str, count: int, within_ms: float |
         return "" if led >= count else "a leader for each partition"
 
     if unmet := await wait_until(None, check, Timeout(within_ms, LED_WITHIN_MS)):
-        raise unmet.error(f"topic {name} is created, but some partitions got no leader", "brokerdemo topics list")
+        raise unmet.error(f"topic {name} is created, but some partitions got no leader", suggest("topics", "list"))
 
 
 async def _partitions(admin: AdminClient) -> dict[str, list[PartitionStatus]]:

@@ -20,6 +20,7 @@ from brokerdemo.common.durations import NS_PER_S
 from brokerdemo.common.event_types import FaultInjected
 from brokerdemo.common.plurals import some
 from brokerdemo.common.process_names import processes_are, processes_name
+from brokerdemo.common.suggestions import suggest
 from brokerdemo.common.topic_partition import TopicPartition
 from brokerdemo.observe.model.entities import Broker, Partition, ScheduledMoves
 from brokerdemo.observe.model.remedies import harmful_leaders, moves_due, refilled_ns, to_repair
@@ -96,7 +97,7 @@ def of_replication(context: ClusterContext, deadline_ns: float) -> Obstacle | No
     removed = context.model.state.removed & {broker for _key, broker in behind}
     if orphaned := sorted(removed - _replacements(context, deadline_ns).keys()):
         why = f"{processes_are(orphaned)} removed, and the replicas do not move by themselves"
-        return Obstacle(why, f"brokerdemo add, if too few brokers are left\n{health.REASSIGN}")
+        return Obstacle(why, f"{suggest('add')}, if too few brokers are left\n{health.reassign_command()}")
     return of_elections(context) or _of_damage(context, partitions) or of_catching_up(context, behind, deadline_ns)
 
 
@@ -188,7 +189,7 @@ def repairs(context: ClusterContext, targets: Collection[Target]) -> list[str]:
 
 
 def _obstacle(context: ClusterContext, why: str, targets: Collection[Target]) -> Obstacle:
-    return Obstacle(why, "\n".join(repairs(context, targets)) or "brokerdemo status")
+    return Obstacle(why, "\n".join(repairs(context, targets)) or suggest("status"))
 
 
 def _voters(context: ClusterContext) -> list[Target]:

@@ -4,6 +4,7 @@ from collections.abc import Collection, Mapping, Sequence
 
 from brokerdemo.cluster.health import state_of
 from brokerdemo.common.events import JSON
+from brokerdemo.common.suggestions import suggest
 lazy from brokerdemo.cluster.replies import Status
 
 
@@ -43,10 +44,10 @@ def repairs(
     states = {process: state for process, state in states.items() if process not in harmful}
     commands = []
     if "dead" in states.values() and (running := [str(broker) for broker in harmful if harmful[broker]]):
-        commands.append(f"brokerdemo kill {','.join(running)} --no-wait")
+        commands.append(suggest("kill", ",".join(running), "--no-wait"))
     if healable := [fault["fault"] for fault in faults if fault["target"] in targets]:
-        commands.append("brokerdemo heal" if len(healable) == len(faults) else f"brokerdemo heal {' '.join(healable)}")
+        commands.append(suggest("heal") if len(healable) == len(faults) else suggest("heal", *healable))
     for state, verb in (("paused", "resume"), ("dead", "restart")):
         if names := [str(process) for process in states if states[process] == state]:
-            commands.append(f"brokerdemo {verb} {','.join(names)}")
+            commands.append(suggest(verb, ",".join(names)))
     return commands

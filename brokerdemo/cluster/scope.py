@@ -3,6 +3,7 @@
 from brokerdemo.broker import znodes
 from brokerdemo.broker.settings.model import BROKER, CLUSTER, GROUP, TOPIC
 from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.common.suggestions import suggest
 
 _BROKER_ID_MAX = (1 << 31) - 1
 
@@ -23,8 +24,8 @@ class Scope(str):
             try:
                 znodes.check_topic_name(self.name)
             except ValueError as error:
-                raise ClusterError(Code.USAGE, str(error), "", "brokerdemo config get topic:demo") from None
+                raise ClusterError(Code.USAGE, str(error), "", suggest("config", "get", "topic:demo")) from None
             self.znode = znodes.topic_config_path(self.name)
         else:
             why = "a scope is cluster, broker:3, topic:demo or group:shop"
-            raise ClusterError(Code.USAGE, f"{text!r} is not a scope", why, "brokerdemo config get cluster")
+            raise ClusterError(Code.USAGE, f"{text!r} is not a scope", why, suggest("config", "get", "cluster"))

@@ -7,7 +7,6 @@ error aborts the start, and the supervisor then stops the processes that were st
 import datetime
 import math
 import os
-import shlex
 import signal
 import sys
 import time
@@ -47,6 +46,7 @@ from brokerdemo.common.event_types import ClusterStarting
 from brokerdemo.common.events import partition_name
 from brokerdemo.common.listeners import LOOPBACK, PLAINTEXT, SECURE_LISTENERS, Address, added_listeners
 from brokerdemo.common.plurals import plural, some
+from brokerdemo.common.suggestions import suggest
 from brokerdemo.observe.model.entities import Leadership
 from coordination.connect_string import host_and_port
 from coordination.exception_groups import first_leaf
@@ -329,10 +329,11 @@ class Startup:
         for listener, port in brokers[0].start_settings.ports.items():
             for broker, address in zip(brokers, self._advertised(listener), strict=True):
                 if address != (asked := broker.start_settings.advertised()[listener]):
+                    unset = suggest("config", "unset", f"broker:{broker.broker_id}", "advertised.listeners")
                     self._warnings.append(
                         f"broker {broker.broker_id} advertises {host_and_port(*address)} instead of "
                         f"{host_and_port(*asked)}, because its stored setting advertised.listeners overrides the "
-                        f"options. To remove it: brokerdemo config unset broker:{broker.broker_id} advertised.listeners"
+                        f"options. To remove it: {unset}"
                     )
             host, advertised_port = brokers[0].start_settings.advertised()[listener]
             if advertised_port != port:
@@ -462,7 +463,7 @@ class Startup:
         """Return the `up` command that starts this cluster with these additional brokers."""
         arguments = up_arguments(self._options, sorted({*self._options.ids, *brokers}))
         data = ["--data", self._options.data] if self._options.data else []
-        command = shlex.join(["brokerdemo", "up", *arguments, *data])
+        command = suggest("up", *arguments, *data)
         # A failed start stores no options, so --reopen may not know of these.
         return f"{command}   # with your --tls and --sasl" if self._options.secure_listener else command
 

@@ -15,7 +15,6 @@ import fcntl
 import json
 import os
 import re
-import shlex
 import socket
 import stat
 import time
@@ -28,6 +27,7 @@ from typing import Any
 lazy import shutil
 
 from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.common.suggestions import suggest
 from brokerdemo.version import SERIES
 lazy from brokerdemo.observe.event_upgrades import upgraded
 lazy from coordination.durable_file import replace_file
@@ -286,7 +286,7 @@ def select(name: str | None = None) -> StateDir:
             Code.CONFLICT,
             f'version {started_by} has started the cluster "{place.name}"',
             f"this command is of release {SERIES}, and can only stop it",
-            f"brokerdemo down --keep-data --cluster {place.name}\nand then start it again as before",
+            f"{suggest('down', '--keep-data', '--cluster', place.name)}\nand then start it again as before",
         )
     return place
 
@@ -334,7 +334,7 @@ def recorded_events(place: StateDir) -> list[dict[str, Any]]:
 
 def not_running(place: StateDir) -> ClusterError:
     """Return the error for a cluster that is not running. After a crash it suggests how to reopen the data."""
-    why, do = "it was never started, or it was stopped", "brokerdemo up -n 5 -d"
+    why, do = "it was never started, or it was stopped", suggest("up", "-n", "5", "-d")
     if os.path.exists(place.cluster_json):
         # `down` removes cluster.json, so a supervisor that left one was killed.
         why = "its supervisor was killed; the processes of the cluster ended with it"
@@ -343,7 +343,7 @@ def not_running(place: StateDir) -> ClusterError:
             why += ", and its data is still there"
             if "--reopen" not in crashed["up_options"]:
                 why += f". {OPTIONS_UNKNOWN}"
-            do = shlex.join(["brokerdemo", "up", *crashed["up_options"], "--data", data])
+            do = suggest("up", *crashed["up_options"], "--data", data)
     elif place.keep_mark.exists():
         why, do = "it was stopped, and its data is kept", start_kept_command(place)
     return ClusterError(Code.NOT_FOUND, f'no running cluster named "{place.name}"', why, do)
@@ -351,9 +351,10 @@ def not_running(place: StateDir) -> ClusterError:
 
 def start_kept_command(place: StateDir) -> str:
     """Return the command that starts kept data with its options, which an earlier release has not stored."""
-    name = "" if place.name == DEFAULT_NAME else f" --name {place.name}"
-    options = "--reopen" if (place.state_dir / OPTIONS_FILE).exists() else "  # and the options that it had"
-    return f"brokerdemo up -d{name} {options}"
+    name = [] if place.name == DEFAULT_NAME else ["--name", place.name]
+    if (place.state_dir / OPTIONS_FILE).exists():
+        return suggest("up", "-d", *name, "--reopen")
+    return f"{suggest('up', '-d', *name)}   # and the options that it had"
 
 
 def already_running(place: StateDir) -> ClusterError:
@@ -364,7 +365,7 @@ def already_running(place: StateDir) -> ClusterError:
         Code.CONFLICT,
         f'cluster "{place.name}" is already running{pid}',
         "cluster names must be unique",
-        "brokerdemo status, or start a second one: brokerdemo up --name two --base-port auto",
+        f"{suggest('status')}, or start a second one: {suggest('up', '--name', 'two', '--base-port', 'auto')}",
     )
 
 

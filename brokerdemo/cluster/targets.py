@@ -19,6 +19,7 @@ from typing import Literal, Protocol
 
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.internal_topics import OWN_TOPICS
+from brokerdemo.common.suggestions import suggest
 from brokerdemo.common.topic_partition import TopicPartition
 
 type Coordination = str
@@ -145,7 +146,7 @@ class UnknownTargetError(ClusterError):
         partitions = [name for name in names if ":" in name]
         listed = [name for name in names if ":" not in name][:20] + partitions[:2]
         shown = ", ".join(listed) + (", ..." if len(listed) < len(names) else "")
-        super().__init__(Code.NOT_FOUND, what, f"valid targets: {shown}" if names else "", "brokerdemo status")
+        super().__init__(Code.NOT_FOUND, what, f"valid targets: {shown}" if names else "", suggest("status"))
         self.valid = names
 
 
@@ -180,7 +181,7 @@ def _unreadable(piece: str) -> ClusterError:
         "a target is 3, 1-3, controller, worker, leader, leader:TOPIC/0, follower:TOPIC/0,"
         " coordinator:GROUP, rack:NAME, random, coordination, dead or all;"
         " !controller after it excludes one",
-        "brokerdemo kill controller",
+        suggest("kill", "controller"),
     )
 
 
@@ -194,7 +195,7 @@ def _part(piece: str) -> Part:
     if piece.startswith(_RACK) and piece != _RACK:
         return Part("rack", name=piece.removeprefix(_RACK))
     if piece.startswith("client:"):
-        raise ClusterError(Code.NOT_FOUND, f"{piece!r} can only be the end of a link", "", f"brokerdemo cut {piece}")
+        raise ClusterError(Code.NOT_FOUND, f"{piece!r} can only be the end of a link", "", suggest("cut", piece))
     if parsed := _MEMBER.fullmatch(piece):
         return Part("coordination", ids=(int(parsed[1]),))
     if parsed := _PARTITION.fullmatch(piece):

@@ -21,6 +21,7 @@ from brokerdemo.common.listeners import (
     secure_listener,
 )
 from brokerdemo.common.plurals import plural
+from brokerdemo.common.suggestions import suggest
 lazy from brokerdemo.broker.settings.assignments import (
     Selection,
     as_written,
@@ -73,7 +74,7 @@ class TopicSpec:
                 Code.USAGE,
                 f"{text!r} is not a topic",
                 "a topic is NAME:PARTITIONS:REPLICATION-FACTOR",
-                "brokerdemo up --topic orders:6:3",
+                suggest("up", "--topic", "orders:6:3"),
             )
         return cls(name=parsed[1], partitions=int(parsed[2] or 6), rf=int(parsed[3] or 3), has_default_rf=not parsed[3])
 
@@ -102,7 +103,7 @@ def parse_broker_ids(text: str) -> tuple[int, ...]:
         parsed = re.fullmatch(r"\s*(\d{1,6})(?:-(\d{1,6}))?\s*", piece)
         if not parsed or int(parsed[2] or parsed[1]) < int(parsed[1]):
             raise ClusterError(
-                Code.USAGE, f"{piece!r} is not a broker id or a range of them", "", "brokerdemo up --broker-ids 1-3"
+                Code.USAGE, f"{piece!r} is not a broker id or a range of them", "", suggest("up", "--broker-ids", "1-3")
             )
         ids += range(int(parsed[1]), int(parsed[2] or parsed[1]) + 1)
         if len(ids) > BROKERS_MAX:
@@ -172,7 +173,7 @@ def _kafka_version(text: str) -> int:
     major, dot, _ = text.strip().partition(".")
     if dot and major in map(str, KAFKA_VERSIONS):
         what = f"{text!r} is not a Kafka version that can be chosen"
-        raise ClusterError(Code.USAGE, what, "use the major version, 3 or 4", f"brokerdemo up --kafka-version {major}")
+        raise ClusterError(Code.USAGE, what, "use the major version, 3 or 4", suggest("up", "--kafka-version", major))
     return _integer(text)
 
 
@@ -377,17 +378,17 @@ class UpOptions:
             yield (
                 f"{count} brokers cannot be started",
                 f"the number must be between 1 and {BROKERS_MAX}",
-                "brokerdemo up -n 5",
+                suggest("up", "-n", "5"),
             )
         ids = self.ids
         if twice := sorted({broker_id for broker_id in ids if ids.count(broker_id) > 1}):
-            yield (f"broker id {twice[0]} is given twice", "", "brokerdemo up --broker-ids 1-3")
+            yield (f"broker id {twice[0]} is given twice", "", suggest("up", "--broker-ids", "1-3"))
         yield from self._topic_errors()
         if self.kafka_version not in KAFKA_VERSIONS:
             yield (
                 f"{self.kafka_version!r} is not a Kafka version that can be chosen",
                 "use the major version, 3 or 4",
-                "brokerdemo up --kafka-version 4",
+                suggest("up", "--kafka-version", "4"),
             )
         yield from self._coordination_errors()
         yield from self._network_errors()
@@ -397,7 +398,7 @@ class UpOptions:
             partitions = sum(topic.partitions for topic in self.topics)
             if partitions > PARTITIONS_MAX:
                 why = f"the limit is {PARTITIONS_MAX:,} for all --topic options together"
-                yield (f"--topic asks for {partitions:,} partitions", why, "brokerdemo up --topic orders:12:3")
+                yield (f"--topic asks for {partitions:,} partitions", why, suggest("up", "--topic", "orders:12:3"))
         if self.connect is not None:
             return  # the brokers of other hosts may hold the other replicas
         brokers = len(self.ids)
@@ -406,7 +407,7 @@ class UpOptions:
                 yield (
                     f"topic {topic.name} cannot have {topic.rf} replicas",
                     f"each replica needs its own broker, and there are only {brokers}",
-                    f"brokerdemo up --topic {topic.name}:{topic.partitions}:{brokers}",
+                    suggest("up", "--topic", f"{topic.name}:{topic.partitions}:{brokers}"),
                 )
 
     def _coordination_errors(self) -> _Errors:
@@ -414,25 +415,25 @@ class UpOptions:
             yield (
                 f"{self.coordination} coordination servers cannot be started",
                 "use 1, 3, 5 or 7: an ensemble needs a majority, so 3 tolerate one failure and 5 tolerate two",
-                "brokerdemo up --coordination 3",
+                suggest("up", "--coordination", "3"),
             )
         if self.observers and self.coordination == 1:
             yield (
                 "a standalone coordination server cannot have observers",
                 "an observer is a non-voting member of an ensemble",
-                f"brokerdemo up --coordination 3 --observers {self.observers}",
+                suggest("up", "--coordination", "3", "--observers", self.observers),
             )
         if self.observers > OBSERVERS_MAX:
             yield (
                 f"{plural(self.observers, 'observer')} cannot be started",
                 f"the limit is {OBSERVERS_MAX}",
-                f"brokerdemo up --coordination {self.coordination} --observers 2",
+                suggest("up", "--coordination", self.coordination, "--observers", "2"),
             )
         if not 100 <= self.session_timeout_ms <= 60_000:
             yield (
                 f"session timeout {self.session_timeout_ms} ms is out of bounds",
                 "it must be between 100 ms and 60 s; with less, the sessions of healthy brokers would expire",
-                "brokerdemo up --session-timeout 1500ms",
+                suggest("up", "--session-timeout", "1500ms"),
             )
 
     def _network_errors(self) -> _Errors:
@@ -442,7 +443,7 @@ class UpOptions:
             yield (
                 f"--unsafe {self.unsafe} works on loopback only",
                 "such a cluster can lose records, so other hosts must not use it",
-                f"brokerdemo up --unsafe {self.unsafe}",
+                suggest("up", "--unsafe", self.unsafe),
             )
         brokers = len(self.ids)
         highest = self.base_port + brokers + (SECURE_PORT_DISTANCE - 1 if self.secure_listener else 0)
@@ -451,21 +452,21 @@ class UpOptions:
             yield (
                 f"base port {self.base_port} leaves no room for {brokers} brokers",
                 f"ports end at {PORT_MAX}, and a secure port is {SECURE_PORT_DISTANCE} above that of its broker",
-                "brokerdemo up --base-port 19092",
+                suggest("up", "--base-port", "19092"),
             )
         if self.sasl and not all(re.fullmatch(r"[^:\s]+:.+", user) for user in self.sasl.split(",")):
             yield (
                 "--sasl needs a user and a password",
                 "write them as USER:PASSWORD",
-                "brokerdemo up --sasl alice:secret",
+                suggest("up", "--sasl", "alice:secret"),
             )
         server, chroot = r"[^,\s/:]+(:\d+)?", r"/\S*"
         if self.connect is not None and not re.fullmatch(f"{server}(,{server})*({chroot})?", self.connect):
-            yield (f"{self.connect!r} is not a connect string", "", "brokerdemo up --connect host1:2181,host2:2181")
+            yield (f"{self.connect!r} is not a connect string", "", suggest("up", "--connect", "host1:2181,host2:2181"))
         try:
             self._check_listeners()
         except ValueError as error:
-            do = "brokerdemo up --advertise localhost,DOCKER://host.docker.internal:29092"
+            do = suggest("up", "--advertise", "localhost,DOCKER://host.docker.internal:29092")
             yield (f"--advertise {self.advertise} cannot be used", str(error), do)
         if unreachable := self._listeners_that_need_open_plaintext():
             yield (

@@ -1,6 +1,7 @@
 """What all other packages share: plain values, errors, and the definitions of events and samples.
 
 errors.py                   the errors that a user can act on, and the exit codes
+suggestions.py              the commands that a message suggests, with the options that select the user's cluster
 bounds.py                   the range of a number that a user gives
 event_types.py, events.py   the type of each event, and functions that match and describe events
 samples.py                  what a broker reports about its logs and clients

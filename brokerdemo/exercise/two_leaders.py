@@ -16,6 +16,7 @@ lazy from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
 from brokerdemo.cluster.state_dir import StateDir
 from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.common.suggestions import suggest
 from brokerdemo.testing.harness.control.cluster import Cluster
 from brokerdemo.testing.harness.observation.waiting import NotInTime
 from coordination.exception_groups import first_leaf
@@ -43,7 +44,7 @@ def run(place: StateDir, acks: str, report: Callable[[str], None]) -> Count:
         if not isinstance(reason, NotInTime | LookupError):
             raise reason from None
         what = "the experiment needs a healthy cluster in which demo/0 has three replicas"
-        do = "brokerdemo down, then brokerdemo up -n 3 -d --unsafe no-fence"
+        do = f"{suggest('down')}, then {suggest('up', '-n', '3', '-d', '--unsafe', 'no-fence')}"
         raise ClusterError(Code.CONFLICT, what, str(reason).partition("\n")[0], do) from None
 
 
@@ -100,4 +101,4 @@ def _read(settings: dict[str, Any], topic: str) -> set[bytes | None]:
                 return values
     finally:
         consumer.close()
-    raise ClusterError(Code.TIMED_OUT, f"{topic}/0 could not be read to its end", "", "brokerdemo status")
+    raise ClusterError(Code.TIMED_OUT, f"{topic}/0 could not be read to its end", "", suggest("status"))

@@ -12,6 +12,7 @@ from brokerdemo.common.bounds import Bounds
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.plurals import describe_offsets
 from brokerdemo.common.process_names import process_name
+from brokerdemo.common.suggestions import suggest
 
 DELAY: Final = Bounds(1, 60_000, "the delay")
 BOTH, OUT, IN = "both", "out", "in"
@@ -67,8 +68,8 @@ class FaultKind:
     # --- how it is requested
     parameters: ClassVar[tuple[str, ...]] = ()
     """The fields that the request `inject` may set. The supervisor fills in the others."""
-    example: ClassVar[str] = ""
-    """A command that injects it, for the error about an invalid parameter."""
+    example: ClassVar[tuple[str, ...]] = ()
+    """The words of a command that injects it, for the error about an invalid parameter."""
 
     # --- what it needs of a cluster
     need: ClassVar[str] = ""
@@ -139,7 +140,7 @@ class FaultKind:
     def from_request(cls, parameters: Mapping[str, Any]) -> Self:
         """Take the parameters from the request `inject`. Raise ClusterError (USAGE) if they are invalid."""
         if unknown := sorted(parameters.keys() - cls.parameters):
-            raise ClusterError(Code.USAGE, f"{cls.key} takes no {', '.join(unknown)}", "", cls.example)
+            raise cls._usage(f"{cls.key} takes no {', '.join(unknown)}")
         fault = cls(**parameters)
         fault.check()
         return fault
@@ -149,10 +150,14 @@ class FaultKind:
 
     def _check_ms(self, name: str, bounds: Bounds) -> None:
         if type(value := getattr(self, name)) is not int:
-            raise ClusterError(Code.USAGE, f"{self.key}: {name}={value!r} is not a whole number", "", self.example)
+            raise self._usage(f"{self.key}: {name}={value!r} is not a whole number")
         if value == 0 < bounds.least:  # the default
-            raise ClusterError(Code.USAGE, f"{self.key} needs {bounds.what}", "", self.example)
+            raise self._usage(f"{self.key} needs {bounds.what}")
         bounds.check(name, value)
+
+    @classmethod
+    def _usage(cls, what: str) -> ClusterError:
+        return ClusterError(Code.USAGE, what, "", suggest(*cls.example) if cls.example else "")
 
     def details(self) -> dict[str, Any]:
         """Return the fields in which its `fault_injected` event has the parameters."""
@@ -298,7 +303,8 @@ class DiskFault(FaultKind):
 
     kind = group = method = need = part = "disk"
     affects_link_or_disk = is_lasting = True
-    caption, example = "{name} of {who}", "brokerdemo disk --help"
+    caption = "{name} of {who}"
+    example: ClassVar[tuple[str, ...]] = ("disk", "--help")
     summary: ClassVar[str]
     """What it does, for the help of the command `disk`."""
 

@@ -106,7 +106,7 @@ class Slow(LinkFault):
     jitter_ms: int = 0
 
     key = kind = group = method = state = "slow"
-    parameters, example = ("delay_ms", "jitter_ms"), "brokerdemo slow 1 2 50ms"
+    parameters, example = ("delay_ms", "jitter_ms"), ("slow", "1", "2", "50ms")
     name = label = "slow link"
     happens = "get[s|] slow links"
     sentences = frozendict(
@@ -148,7 +148,7 @@ class SlowDisk(DiskFault):
     delay_ms: int = 0
 
     key = label = "disk slow"
-    parameters, example = ("delay_ms",), "brokerdemo disk 2 slow 200ms"
+    parameters, example = ("delay_ms",), ("disk", "2", "slow", "200ms")
     summary = "delays each write until `heal`"
     name, state, happens = "slow disk", "slow", "get[s|] slow disks"
     sentence = "the disk of {who} is slow by {delay_ms} ms"
@@ -194,7 +194,7 @@ class Corruption(LogFault, DiskFault):
     seed: int | None = None
 
     key, kind, group = "disk corrupt", "corrupt", "corrupt"
-    parameters, example = ("what", "lose_data", "seed"), "brokerdemo disk leader:demo/0 corrupt"
+    parameters, example = ("what", "lose_data", "seed"), ("disk", "leader:demo/0", "corrupt")
     summary = "damages a record, an index or a segment of one log, once"
     sentence = "the log of {partition} on {who} is damaged: {place}"
     is_lasting = False

@@ -6,6 +6,7 @@ from typing import Final, NamedTuple
 from brokerdemo.common.durations import NS_PER_MS, readable_ms
 from brokerdemo.common.plurals import some
 from brokerdemo.common.process_names import processes_name
+from brokerdemo.common.suggestions import suggest
 from brokerdemo.observe import broker_stops, reassignment_chart
 from brokerdemo.observe.fault_chart import Stage, has_chart, headline, stages_of
 from brokerdemo.observe.fault_report import RETURNING, FaultReport, IncidentReport, MemberReport, Row, StopReport
@@ -209,7 +210,7 @@ def lines_of(rows: Sequence[Row], t0_ns: int) -> list[Line]:
         lines.append(Line("" if stamp == previous else stamp, row["fault"], row["text"]))
         previous = stamp
     if (extra := len(lines) - ROWS_MAX) > 1:  # the note takes a line itself, so omitting one would save nothing
-        lines[ROWS_MAX // 2 : -ROWS_MAX // 2] = [Line("", "", f"({extra} more changes: see `brokerdemo events`)")]
+        lines[ROWS_MAX // 2 : -ROWS_MAX // 2] = [Line("", "", f"({extra} more changes: see `{suggest('events')}`)")]
     return lines
 
 

@@ -13,6 +13,7 @@ import typer.main
 import coordination.cli
 from brokerdemo.broker.settings import startup as start_settings
 from brokerdemo.cli import app
+from brokerdemo.common.suggestions import SELECTION, Selection
 
 PROGRAMS = ("brokerdemo", "coordination")
 SEPARATORS = {"|", "||", "&", "&&", ";", "<", "<<", ">", ">>"}
@@ -51,10 +52,11 @@ class Parsed(Exception):
 def parse_brokerdemo(words: list[str]) -> None:
     """Parse a command line, including its subcommands, without running it."""
     command, words = brokerdemo_command(), app.globals_first(words)
-    context = command.make_context("brokerdemo", words)
-    while hasattr(command, "resolve_command") and (rest := [*context._protected_args, *context.args]):
-        name, command, words = command.resolve_command(context, rest)
-        context = command.make_context(name, words, parent=context)
+    with SELECTION.set(Selection()):  # parsing --bootstrap changes it
+        context = command.make_context("brokerdemo", words)
+        while hasattr(command, "resolve_command") and (rest := [*context._protected_args, *context.args]):
+            name, command, words = command.resolve_command(context, rest)
+            context = command.make_context(name, words, parent=context)
 
 
 def check_parses(words: list[str]) -> None:

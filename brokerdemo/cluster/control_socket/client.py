@@ -3,7 +3,8 @@
 Each connection carries one request, as JSON lines. A request looks like `{"verb": "kill", "targets": "3"}`. The
 supervisor replies with any number of `{"step": {...}}` and `{"event": {...}}` lines, followed by either `{"ok": true,
 "result": {...}}` or `{"ok": false, "error": {"code", "what", "why", "do"}}`. Closing the connection cancels the
-request, but does not undo its effects.
+request, but does not undo its effects. A request's field `selection` has the options for the commands that the
+supervisor suggests in its reply.
 
 `verbs` declares the requests. A program may also name one as a string, with its arguments as keywords.
 
@@ -24,12 +25,15 @@ from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.control_socket.verbs import Call
 from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.common.suggestions import SELECTION, suggest
 lazy from brokerdemo.cluster.processes.host import is_stopped
 
 LINE_MAX_BYTES = 4 << 20
 SILENCE_S = 2.0
 """After this long without a reply, a client that has no timeout checks whether the supervisor is still responsive."""
 PING_WITHIN_S = 20.0
+_FOR_ANY_RELEASE = ("down", "ping")
+"""These requests also go to a supervisor of another release, which refuses fields that it does not know."""
 
 type OnStep = Callable[[dict[str, Any]], None]
 """A function that receives each line that is streamed before the result."""
@@ -52,7 +56,10 @@ def _request(verb: Call[Any] | str, arguments: Mapping[str, Any]) -> tuple[str, 
     """Return the name of a request and its line."""
     if isinstance(verb, Call):
         return _request(verb.verb, verb.arguments)
-    return verb, encode({"verb": verb, **{name: value for name, value in arguments.items() if value is not None}})
+    given = {name: value for name, value in arguments.items() if value is not None}
+    if any(selection := SELECTION.get()) and verb not in _FOR_ANY_RELEASE:
+        given["selection"] = selection._asdict()
+    return verb, encode({"verb": verb, **given})
 
 
 def _unwrap(answer: dict[str, Any]) -> Any:
@@ -64,7 +71,10 @@ def _unwrap(answer: dict[str, Any]) -> Any:
 
 def _gone(what: str) -> ClusterError:
     return ClusterError(
-        Code.NOT_FOUND, what, "the supervisor stopped, or was killed", "brokerdemo status, then brokerdemo up -n 5 -d"
+        Code.NOT_FOUND,
+        what,
+        "the supervisor stopped, or was killed",
+        f"{suggest('status')}, then {suggest('up', '-n', '5', '-d')}",
     )
 
 
@@ -138,7 +148,7 @@ class ControlClient:
         """Raise ClusterError if the supervisor is paused or hangs, as opposed to being busy with a slow request."""
         if self._pid is not None and is_stopped(self._pid):
             what, why = "the supervisor does not answer", f"its process, pid {self._pid}, is stopped"
-            raise ClusterError(Code.TIMED_OUT, what, why, f"kill -CONT {self._pid}\nor: brokerdemo down --force")
+            raise ClusterError(Code.TIMED_OUT, what, why, f"kill -CONT {self._pid}\nor: {suggest('down', '--force')}")
         try:
             ControlClient(self.socket_path, timeout_s=PING_WITHIN_S).call(verbs.ping())
         except ClusterError as error:
@@ -153,7 +163,7 @@ def _failed(sock: socket.socket, error: OSError, verb: str, what: str) -> Cluste
         Code.TIMED_OUT,
         f"no answer to {verb} within {sock.gettimeout()} s",
         "the supervisor is busy or stopped",
-        "brokerdemo doctor\nor: brokerdemo down --force",
+        f"brokerdemo doctor\nor: {suggest('down', '--force')}",
     )
 
 

@@ -24,6 +24,7 @@ from brokerdemo.cluster.state_dir import StateDir
 from brokerdemo.cluster.waiting import Timeout
 from brokerdemo.common import errors
 from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.common.suggestions import SELECTION, Selection
 
 REQUEST_MAX_BYTES = 1 << 20
 REQUEST_WITHIN_S = 10
@@ -112,8 +113,9 @@ class ControlServer:
             line = await _read_line(connection)
             if line is None:
                 return
-            request = Request(_parse(line), connection)
-            answer = {"ok": True, "result": await self._handle(request, connection)}
+            call, selection = _parse(line)
+            with SELECTION.set(selection):
+                answer = {"ok": True, "result": await self._handle(Request(call, connection), connection)}
         except ClusterError as error:
             answer = {"ok": False, "error": error.to_json()}
         with trio.move_on_after(REQUEST_WITHIN_S):
@@ -174,7 +176,7 @@ async def _read_line(stream: trio.SocketStream) -> bytes | None:
     raise usage(f"no request within {REQUEST_WITHIN_S} s")
 
 
-def _parse(line: bytes) -> Call[Any]:
+def _parse(line: bytes) -> tuple[Call[Any], Selection]:
     """Parse a request line, and check its arguments."""
     try:
         arguments = client.decode(line)
@@ -183,6 +185,13 @@ def _parse(line: bytes) -> Call[Any]:
     verb = arguments.pop("verb", None)
     if not isinstance(verb, str) or verb not in VERBS:
         raise usage(f"unknown verb {verb!r}", f"verbs: {', '.join(VERBS)}")
+    selection = _selection(arguments.pop("selection", {}))
     call = Call[Any](verb, arguments)
     check_arguments(verb, call.declaration, arguments)
-    return call
+    return call, selection
+
+
+def _selection(given: object) -> Selection:
+    if isinstance(given, dict) and all(name in Selection._fields and type(given[name]) is str for name in given):
+        return Selection(**given)
+    raise usage("the selection is invalid", f"it is an object with strings for {', '.join(Selection._fields)}")

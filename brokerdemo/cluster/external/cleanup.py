@@ -11,7 +11,7 @@ from math import inf
 import trio
 
 from brokerdemo.cluster.external.brokers import BrokerControl, for_all
-from brokerdemo.cluster.external.commands import ExternalOptions, own_command
+from brokerdemo.cluster.external.commands import ExternalOptions
 from brokerdemo.cluster.external.guards import Reading
 from brokerdemo.cluster.external.journal import Leftover, settings_repairs
 from brokerdemo.cluster.external.observer import Observer
@@ -19,6 +19,7 @@ from brokerdemo.cluster.external.reconciler import Phase
 from brokerdemo.cluster.external.resources import RunResources
 from brokerdemo.common.errors import ClusterError
 from brokerdemo.common.plurals import some
+from brokerdemo.common.suggestions import Selection
 from brokerdemo.common.topic_partition import TopicPartition
 from brokerdemo.kafka.client.admin import AdminClient
 from brokerdemo.kafka.client.connection import ConnectionEnded
@@ -46,7 +47,7 @@ class Cleanup:
         self._problems: list[str] = []
         self._not_back: dict[int, str] = {}
         """Why each broker could not be restored."""
-        self._command = partial(own_command, options.bootstrap, options.client_config)
+        self._command = Selection(bootstrap=options.bootstrap, client_config=options.client_config).command
         self._is_shared = options.shared
         self._observer = observer
         self._admin = admin

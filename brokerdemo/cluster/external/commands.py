@@ -4,7 +4,6 @@ The commands kill, stop, restart, pause and resume a broker, for example `docker
 """
 
 import os
-import shlex
 import signal
 import tempfile
 from contextlib import suppress
@@ -160,12 +159,6 @@ class ExternalOptions:
             output = self._shown_output(name, errors.read().decode(errors="replace").strip())
         what = f"{subject} ended with exit code {process.returncode}"
         return CommandFailed(Code.ENVIRONMENT, what, output) if process.returncode else None
-
-
-def own_command(bootstrap: str, client_config: str, *words: str) -> str:
-    """Return a brokerdemo command for an external cluster."""
-    login = ["--client-config", client_config] if client_config else []
-    return shlex.join(["brokerdemo", *words, "--bootstrap", bootstrap, *login])
 
 
 def only_here(what: str) -> ClusterError:

@@ -10,16 +10,15 @@ import os
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
-from functools import partial
 from pathlib import Path
 from typing import NamedTuple, Protocol, TypedDict, cast
 
 from brokerdemo.cluster import state_dir
-from brokerdemo.cluster.external.commands import own_command
 from brokerdemo.cluster.external.drill_report import DrillReport, FinalState, health_of, state_in_words
 from brokerdemo.cluster.external.guards import Reading
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.plurals import some
+from brokerdemo.common.suggestions import Selection
 from brokerdemo.kafka.client.undo import Settings
 from coordination.durable_file import make_directory, replace_file
 
@@ -96,7 +95,7 @@ class NotRestored(ClusterError):
 
 def leftovers(record: Record, evidence: Evidence | None) -> Iterator[Leftover]:
     """Yield each entry of a journal, unless the evidence shows that it is undone. The brokers come first."""
-    command = partial(own_command, record["drill"]["bootstrap"], record["client_config"])
+    command = Selection(bootstrap=record["drill"]["bootstrap"], client_config=record["client_config"]).command
     yield from _brokers_left(record, evidence)
     yield from _settings_left(record, evidence, command)
     yield from _topics_left(record, evidence, command)

@@ -5,14 +5,13 @@ seen them: another broker's metadata may be newer, and a fault is measured again
 """
 
 from collections.abc import Collection, Mapping
-from functools import partial
 
 import trio
 
 from brokerdemo.broker.settings.definitions import SETTINGS
 from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.external import notices
-from brokerdemo.cluster.external.commands import ExternalOptions, own_command
+from brokerdemo.cluster.external.commands import ExternalOptions
 from brokerdemo.cluster.external.journal import WriteJournal, id_text, settings_repairs
 from brokerdemo.cluster.external.metadata import SOURCE
 from brokerdemo.cluster.external.observer import Observer
@@ -21,6 +20,7 @@ from brokerdemo.cluster.scope import Scope
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.event_types import ConfigApplied
 from brokerdemo.common.plurals import some
+from brokerdemo.common.suggestions import Selection
 from brokerdemo.kafka.client.admin import AdminClient
 from brokerdemo.kafka.client.undo import Journal, Settings
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
@@ -51,7 +51,7 @@ class RunResources:
         self._metadata = observer.metadata
         self._log = log
         self._write_journal = write_journal
-        self._command = partial(own_command, options.bootstrap, options.client_config)
+        self._command = Selection(bootstrap=options.bootstrap, client_config=options.client_config).command
         self._creating: set[str] = set()
 
     def topics_to_delete(self) -> dict[str, str | None]:

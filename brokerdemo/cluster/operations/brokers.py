@@ -57,6 +57,7 @@ from brokerdemo.common.event_types import GivenUp, RecordsGivenUp, is_a
 from brokerdemo.common.events import describe_given_up, in_display_order
 from brokerdemo.common.plurals import some
 from brokerdemo.common.process_names import processes_name
+from brokerdemo.common.suggestions import suggest
 from brokerdemo.faults.kinds import Restart
 from brokerdemo.observe.model.remedies import moves_due
 from brokerdemo.observe.model.stop import Stop
@@ -104,7 +105,7 @@ class BrokerRequests(Operations):
                 Code.USAGE,
                 "the coordination service of a running cluster cannot be restarted without its data",
                 "the brokers' logs would belong to topics that no longer exist; nothing was restarted",
-                "for one member of an ensemble: brokerdemo kill coordination:2 --lose-disk\n"
+                f"for one member of an ensemble: {suggest('kill', 'coordination:2', '--lose-disk')}\n"
                 'zookeeper.restart("all", clean=True) in a test of the `zookeeper` fixture',
             )
         as_dead = _selected_as_dead(context, targets, ids)
@@ -113,7 +114,7 @@ class BrokerRequests(Operations):
                 Code.USAGE,
                 "--down-for and --new-port apply to brokers only",
                 "a coordination server restarts at once, on its own port; nothing was restarted",
-                "brokerdemo pause coordination --for 5s",
+                suggest("pause", "coordination", "--for", "5s"),
             )
         if any(broker.alive for broker in context.brokers.by_id.values() if broker.broker_id in ids):
             await context.sampler.before_fault()
@@ -136,9 +137,7 @@ class BrokerRequests(Operations):
             await _wait_for_leaders(context)
             await context.sampler.before_report()
         if set(ids) - as_dead and not restart.done:
-            raise ClusterError(
-                Code.NOT_FOUND, f"broker {ids[0]} was removed by another command", "", "brokerdemo status"
-            )
+            raise ClusterError(Code.NOT_FOUND, f"broker {ids[0]} was removed by another command", "", suggest("status"))
         return restart.reply
 
     async def add(self, *, brokers: int = 1, rack: str | None = None, within_ms: Ms = None) -> AddReply:
@@ -148,7 +147,7 @@ class BrokerRequests(Operations):
         local, rack = context.brokers.by_id, _checked_rack(context, rack or "")
         if len(local) + brokers > BROKERS_MAX:
             why = f"the limit is {BROKERS_MAX} on one machine, and {len(local)} exist already"
-            raise ClusterError(Code.USAGE, f"{len(local) + brokers} brokers are too many", why, "brokerdemo add")
+            raise ClusterError(Code.USAGE, f"{len(local) + brokers} brokers are too many", why, suggest("add"))
         host.check_open_files(len(local) + brokers)
         places = range(context.brokers.next_place, context.brokers.next_place + brokers)
         host.check_ports_free(context.options.host, context.options.port_users(dict.fromkeys(places, "a new broker")))
@@ -374,7 +373,7 @@ class _Restart:
         self.done.append(entry)
         timeout = self.request.timeout(self.within_ms)
         if unmet := await wait_registered(self.context, [broker], timeout):
-            raise unmet.error(f"{broker.name} did not register", "brokerdemo status --wide")
+            raise unmet.error(f"{broker.name} did not register", suggest("status", "--wide"))
         entry["registered_ms"] = _ms_to_register(broker, self.asked_ns)
         return _Started(broker, entry, timeout)
 
@@ -409,7 +408,7 @@ class _Restart:
             return obstacles.of_catching_up(context, [(key, broker_id) for key in behind])
 
         if unmet := await wait_for_state(context, check, started.timeout, find_obstacle):
-            raise unmet.error(f"{broker.name} is not in sync", "brokerdemo status --wide")
+            raise unmet.error(f"{broker.name} is not in sync", suggest("status", "--wide"))
         if any(broker_id in stale for stale in context.coordination.last_known.stale_isr.values()):
             return  # some of its partitions stay offline, so the broker is not known to be in sync
         in_sync_ns = time.monotonic_ns()
@@ -515,10 +514,10 @@ def _checked_rack(context: ClusterContext, rack: str) -> str:
     """Return the rack that `add` was given, or an empty string. Raise ClusterError (USAGE) if it cannot be used."""
     rack = rack.strip()
     if rack and not any(broker.options["rack"] for broker in context.brokers.by_id.values()):
-        raise ClusterError(Code.USAGE, "this cluster has no racks", "", "brokerdemo up --racks a,b,c")
+        raise ClusterError(Code.USAGE, "this cluster has no racks", "", suggest("up", "--racks", "a,b,c"))
     if len(rack) > RACK_LENGTH_MAX or "," in rack or not rack.isprintable():
         why = f"it must have at most {RACK_LENGTH_MAX} printable characters, and no comma"
-        raise ClusterError(Code.USAGE, f"{rack[:40]!r} is not the name of a rack", why, "brokerdemo status")
+        raise ClusterError(Code.USAGE, f"{rack[:40]!r} is not the name of a rack", why, suggest("status"))
     return rack
 
 
@@ -541,7 +540,7 @@ async def _start_new(context: ClusterContext, broker: LocalBroker, timeout: Time
     child = await broker.start(context.nursery)
     context.write_cluster_json()
     if unmet := await wait_registered(context, [broker], timeout):
-        raise unmet.error(f"{broker.name} did not register", "brokerdemo status", "it was stopped again")
+        raise unmet.error(f"{broker.name} did not register", suggest("status"), "it was stopped again")
     ms = _ms_to_register(broker, began_ns)
     rack = broker.options["rack"]
     return {"broker": broker.broker_id, "port": broker.port, "pid": child.pid, "registered_ms": ms, "rack": rack}
@@ -560,7 +559,7 @@ async def _remove(
     targets, _state = await context.find_targets(texts)
     ids = brokers_among(targets)
     if len(ids) < len(targets):
-        raise ClusterError(Code.USAGE, "only brokers can be removed", "", "brokerdemo remove 3 --drain")
+        raise ClusterError(Code.USAGE, "only brokers can be removed", "", suggest("remove", "3", "--drain"))
     _check_not_last(context, ids)
     as_dead = _selected_as_dead(context, texts, ids)
     if keeps_records and not drain:
@@ -573,7 +572,7 @@ async def _remove(
         _check_not_last(context, ids)  # another command may have removed the others
         if len(_still_selected(brokers, as_dead)) < len(brokers):
             why = "another command has started it; no broker was removed"
-            raise ClusterError(Code.CONFLICT, "a broker that was dead is running again", why, "brokerdemo status")
+            raise ClusterError(Code.CONFLICT, "a broker that was dead is running again", why, suggest("status"))
         if warning := would_block(context.model.state, ids, is_removal=True):
             request.step("warning", say(warning))
         running = [broker.broker_id for broker in brokers if broker.alive and not broker.killed]
@@ -606,7 +605,10 @@ async def _remove(
 def _check_not_last(context: ClusterContext, ids: list[int]) -> None:
     if context.brokers.by_id.keys() <= set(ids):
         raise ClusterError(
-            Code.CONFLICT, "the last broker of this host cannot be removed", "", "brokerdemo down  (stops everything)"
+            Code.CONFLICT,
+            "the last broker of this host cannot be removed",
+            "",
+            f"{suggest('down')}  (stops everything)",
         )
 
 

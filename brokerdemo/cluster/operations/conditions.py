@@ -16,6 +16,7 @@ from brokerdemo.common.copy_progress import Pace, describe
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.events import in_display_order
 from brokerdemo.common.plurals import some
+from brokerdemo.common.suggestions import suggest
 from brokerdemo.observe.fault_report import LABELS, STAGES, FaultReport
 from brokerdemo.observe.model.fault import Fault
 
@@ -73,7 +74,7 @@ def unless_coordination_hangs(
         while unmet := await wait_until(None, check, request.timeout(within_ms), find_obstacle):
             has_timer = within_ms is None and not unmet.obstacle and obstacles.has_timer(context)
             if not has_timer and not (await context.coordination.read_or_last_known())[1]:
-                why, do = unmet.obstacle or ("", "brokerdemo status")
+                why, do = unmet.obstacle or ("", suggest("status"))
                 what = f"{request.call.verb.replace('_', ' ')}: the coordination service does not answer"
                 raise ClusterError(Code.UNHEALTHY, what, why, do)
 
@@ -182,5 +183,5 @@ def _missing(fault: Fault) -> list[str]:
 def not_recovered(unmet: Unmet, reports: list[FaultReport]) -> ClusterError:
     """Return the error for a recovery that has not happened. Its `result` has the reports so far."""
     names = ", ".join(str(report["target"]) for report in reports)
-    do = "brokerdemo status\nbrokerdemo events --since last-fault"
+    do = f"{suggest('status')}\n{suggest('events', '--since', 'last-fault')}"
     return unmet.error(f"not recovered from losing {names}", do, result={"faults": reports})

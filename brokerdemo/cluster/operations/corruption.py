@@ -19,6 +19,7 @@ from brokerdemo.cluster.targets import Target, parse
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.event_types import DamagedLog, FaultCause
 from brokerdemo.common.internal_topics import OWN_TOPICS
+from brokerdemo.common.suggestions import suggest
 from brokerdemo.common.topic_partition import TopicPartition
 from brokerdemo.faults.kinds import Corruption
 from brokerdemo.kafka.record_batch import HEADER_BYTES, CorruptBatchError, batches
@@ -47,20 +48,22 @@ def corrupt(
 ) -> Fault:
     """Damage a log of the one broker that was `found` for the target `texts`. Raise ClusterError if that is refused."""
     if len(found) != 1 or not isinstance(broker := found[0], int):
-        raise ClusterError(Code.USAGE, f"{fault.key} takes one broker", "", fault.example)
+        raise ClusterError(Code.USAGE, f"{fault.key} takes one broker", "", suggest(*fault.example))
     rng = context.rng if fault.seed is None else random.Random(fault.seed)
     named = [TopicPartition(part.topic, part.partition) for part in parse(texts) if part.topic and not part.excluded]
     held = sorted(key for key, partition in state.partitions.items() if broker in partition.replicas)
     keys = [key for key in named or held if _segments(context, broker, key)]
     if not keys:
         what = f"broker {broker} has no records of {named[0]}" if named else f"broker {broker} has no records"
-        do = f"echo hello | brokerdemo produce {f'{named[0].topic} -p {named[0].partition}' if named else 'demo'}"
+        where = (named[0].topic, "-p", named[0].partition) if named else ("demo",)
+        do = f"echo hello | {suggest('produce', *where)}"
         raise ClusterError(Code.CONFLICT, what, "there is nothing to damage", do)
     copies = {key: _whole_copies(context, state, key) for key in keys}
     safe = [key for key in keys if copies[key] - {broker}]
     if not safe and not fault.lose_data:
         what = f"broker {broker} may have the last whole copy of {keys[0]}; nothing was damaged"
-        do = f"brokerdemo status --wide\nor to risk those records: brokerdemo disk {broker} corrupt --lose-data"
+        anyway = suggest("disk", broker, "corrupt", "--lose-data")
+        do = f"{suggest('status', '--wide')}\nor to risk those records: {anyway}"
         raise ClusterError(Code.CONFLICT, what, "no other running broker has an undamaged replica in sync", do)
     # A user's topic shows more than an internal one, and an intact log more than one that is damaged already.
     rank = {key: (key in safe, broker in copies[key], key.topic not in OWN_TOPICS) for key in keys}

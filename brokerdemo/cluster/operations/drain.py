@@ -24,6 +24,7 @@ from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.events import in_display_order
 from brokerdemo.common.internal_topics import PROBER_TOPIC
 from brokerdemo.common.plurals import plural, some
+from brokerdemo.common.suggestions import suggest
 from brokerdemo.common.topic_partition import PartitionKey, TopicPartition
 
 DRAIN_WITHIN_MS = 120_000
@@ -78,7 +79,7 @@ async def _wait_until_empty(context: ClusterContext, ids: frozenset[int], reques
             return ""
         if removed := sorted(ids - context.brokers.by_id.keys()):
             what = f"broker {removed[0]} was removed by another command"
-            raise ClusterError(Code.CONFLICT, what, "its drain was not complete", "brokerdemo status --wide")
+            raise ClusterError(Code.CONFLICT, what, "its drain was not complete", suggest("status", "--wide"))
         with suppress(ClusterError):
             await _request_moves(context, state, ids, prober_replicas_min)
         missing = f"the new replicas of {some(in_display_order(map(str, held)))}"
@@ -98,7 +99,7 @@ async def _wait_until_empty(context: ClusterContext, ids: frozenset[int], reques
     if unmet := await wait_for_state(
         context, check, timeout, lambda: obstacles.of_moves(context, held), grace_s=GRACE_S
     ):
-        do = "brokerdemo status --wide, then run the same command again"
+        do = f"{suggest('status', '--wide')}, then run the same command again"
         left = f"{plural(len(held), 'partition still has', 'partitions still have')} replicas on the brokers to remove"
         raise unmet.error("the drain is not complete", do, f"{left}; none was stopped, and the reassignment continues")
 
@@ -111,7 +112,7 @@ def _check_possible(state: ClusterState, ids: frozenset[int]) -> None:
     """Raise ClusterError (CONFLICT) if too few live brokers would be left."""
     targets = state.targets | _fewer_prober_replicas(state, ids)
     if obstacle := drain_obstacle(targets, state.unplaced, state.racks.keys() - ids, ids):
-        raise ClusterError(Code.CONFLICT, obstacle, "no replica was moved and no broker was stopped", "brokerdemo add")
+        raise ClusterError(Code.CONFLICT, obstacle, "no replica was moved and no broker was stopped", suggest("add"))
 
 
 def _prober_replicas_min(state: ClusterState, ids: frozenset[int]) -> int:

@@ -8,6 +8,7 @@ from brokerdemo.cluster.control_socket.verbs import Ms
 from brokerdemo.cluster.operations.base import Operations
 from brokerdemo.cluster.replies import ActiveFault, FaultsReply
 from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.common.suggestions import suggest
 from brokerdemo.kafka.request_faults import AUTHENTICATE, Point, Rule
 
 
@@ -22,10 +23,10 @@ class RuleRequests(Operations):
             point = Point.parse(at)
             rule = Rule(point, group, client, times)
         except ValueError as error:
-            raise ClusterError(Code.USAGE, str(error), "", "brokerdemo on --help") from None
+            raise ClusterError(Code.USAGE, str(error), "", suggest("on", "--help")) from None
         if point.request == AUTHENTICATE and not self.context.options.sasl:
             why = "the cluster was started without sasl, so no client authenticates"
-            do = 'brokerdemo up --sasl alice:secret, or sasl="alice:secret" in the marker or in @scenario'
+            do = f'{suggest("up", "--sasl", "alice:secret")}, or sasl="alice:secret" in the marker or in @scenario'
             raise ClusterError(Code.USAGE, f"no fault can strike {AUTHENTICATE}", why, do)
         if pid is not None:
             try:

@@ -4,7 +4,6 @@ Each method replies once its effect has been observed, not when the signal is se
 expression or `clients`. If the second end is omitted, the target is cut off from everybody.
 """
 
-import shlex
 import time
 from collections.abc import Collection, Mapping
 from contextlib import suppress
@@ -33,6 +32,7 @@ from brokerdemo.cluster.waiting import Timeout, retry, wait_until
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.event_types import FaultCause
 from brokerdemo.common.plurals import some
+from brokerdemo.common.suggestions import suggest
 from brokerdemo.faults.active import lasting_fault
 from brokerdemo.faults.base import BOTH, IN, OUT, DiskFault, LinkFault
 from brokerdemo.faults.kinds import DAMAGES, Corruption, Kill, LoseDisk, Pause, class_named
@@ -62,17 +62,17 @@ class FaultRequests(Operations):
         name = signal.upper().removeprefix("SIG")
         if name not in SIGNALS:
             raise ClusterError(
-                Code.USAGE, f"{name} is not a signal for kill", f"use {', '.join(SIGNALS)}", "brokerdemo kill 3"
+                Code.USAGE, f"{name} is not a signal for kill", f"use {', '.join(SIGNALS)}", suggest("kill", "3")
             )
         if damage and damage not in DAMAGES:
             why = f"use {' or '.join(DAMAGES)}"
-            raise ClusterError(Code.USAGE, f"{damage!r} is not a kind of damage", why, "brokerdemo kill 3")
+            raise ClusterError(Code.USAGE, f"{damage!r} is not a kind of damage", why, suggest("kill", "3"))
         if damage and name != "KILL":
             raise ClusterError(
                 Code.USAGE,
                 f"--{damage} cannot be combined with the signal {name}",
                 "it requires SIGKILL",
-                f"brokerdemo kill 3 --{damage}",
+                suggest("kill", "3", f"--{damage}"),
             )
         await context.sampler.before_fault()
         found, state = await _find_live(context, targets)
@@ -135,7 +135,7 @@ class FaultRequests(Operations):
                 fenced[str(broker.broker_id)] = {"registered_ms": round((broker.registered_ns - sent_ns) / 1e6, 3)}
         if unmet:
             what = "not every resumed broker has registered again"
-            raise unmet.error(what, "brokerdemo events --since last-fault", result=result)
+            raise unmet.error(what, suggest("events", "--since", "last-fault"), result=result)
         return result
 
     async def inject(
@@ -217,7 +217,7 @@ async def _kill_with_damage(
             Code.USAGE,
             f"--{damage} applies to brokers only",
             "a coordination server syncs every write",
-            f"brokerdemo kill leader --{damage}",
+            suggest("kill", "leader", f"--{damage}"),
         )
     async with context.brokers.changing(ids, "kill", context.faults.session_timeout_ms / 1000) as brokers:
         fields = {target: FaultCause(damage=damage) for target in targets}
@@ -324,7 +324,9 @@ def _other_parts(context: ClusterContext, names: list[str]) -> list[str]:
 def _parts_at(context: ClusterContext, names: list[str] | None, broker: int) -> list[str]:
     """Return the ids of the active faults of `broker` that were injected together with one of these faults."""
     if not names:
-        raise ClusterError(Code.USAGE, "--broker needs the id of a fault", "", f"brokerdemo heal f1 --broker {broker}")
+        raise ClusterError(
+            Code.USAGE, "--broker needs the id of a fault", "", suggest("heal", "f1", "--broker", broker)
+        )
     parts = [
         fault["fault"]
         for fault in context.faults.present
@@ -333,7 +335,7 @@ def _parts_at(context: ClusterContext, names: list[str] | None, broker: int) -> 
     if not parts:
         what = f"{', '.join(names)} has no active part at broker {broker}, so nothing was healed"
         why = "a fault has a part for each of its targets, and that of a client for each broker that was running"
-        raise ClusterError(Code.NOT_FOUND, what, why, "brokerdemo status")
+        raise ClusterError(Code.NOT_FOUND, what, why, suggest("status"))
     return parts
 
 
@@ -363,7 +365,7 @@ async def _begin_on_links(
                 Code.USAGE,
                 f"{_text(targets)} cannot be cut off from everybody",
                 "the coordination service is external, so faults cannot be injected into it",
-                f"brokerdemo {fault.kind} {shlex.quote(_text(targets))} clients",
+                suggest(fault.kind, _text(targets), "clients"),
             )
         everybody: list[Target] = [*brokers, *servers, CLIENTS]
         peers = [other for other in everybody if other not in targets]
@@ -373,7 +375,7 @@ async def _begin_on_links(
         if not known:
             why = "Kafka clients connect only to brokers" if any(map(is_client_end, peers)) else ""
             what = f"there is no link between {target} and {_text(peers)}"
-            raise ClusterError(Code.USAGE, what, why, f"brokerdemo {fault.kind} 1 2")
+            raise ClusterError(Code.USAGE, what, why, suggest(fault.kind, "1", "2"))
         links[target] = cast("FaultCause", {"peers": known, "direction": direction, **fault.details()})
     warning = await context.sampler.explain_absence(_client_ids([*targets, *peers]))
     reply: FaultsReply = {
@@ -392,7 +394,7 @@ async def _find_ends(context: ClusterContext, texts: Targets) -> list[Target]:
         client_id = client.partition(":")[2]
         if client != CLIENTS and (not client_id or is_internal_client(client_id)):
             why = "it belongs to the cluster itself" if client_id else "write the client.id of its configuration"
-            raise ClusterError(Code.USAGE, f"{client!r} names none of your clients", why, "brokerdemo cut client:shop")
+            raise ClusterError(Code.USAGE, f"{client!r} names none of your clients", why, suggest("cut", "client:shop"))
     rest: list[str | int] = [piece for piece in pieces if piece not in clients]
     return [*((await _find_targets(context, rest))[0] if rest else []), *clients]
 

@@ -22,6 +22,7 @@ from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.events import in_display_order
 from brokerdemo.common.internal_topics import PROBER_TOPIC
 from brokerdemo.common.plurals import plural, some
+from brokerdemo.common.suggestions import suggest
 from brokerdemo.common.topic_partition import PartitionKey, TopicPartition
 
 
@@ -50,7 +51,7 @@ async def move_away(context: ClusterContext, ids: frozenset[int], request: Reque
     if not await check(await context.coordination.read()):
         return
     if unmet := await wait_for_state(context, check, timeout, find_obstacle, grace_s=GRACE_S):
-        do = "brokerdemo status --wide, then run the same command again"
+        do = f"{suggest('status', '--wide')}, then run the same command again"
         raise unmet.error("the last copies have not moved", do, "no broker was stopped")
 
 
@@ -63,7 +64,7 @@ async def check_none_left(context: ClusterContext, ids: frozenset[int]) -> None:
         why = f"meanwhile, no other broker is left in sync for {_names(keys)}"
     else:
         return
-    do = f"brokerdemo restart {_listed(ids)}, then run the same command again"
+    do = f"{suggest('restart', _listed(ids))}, then run the same command again"
     raise ClusterError(Code.CONFLICT, "the brokers were stopped, but not removed", why, do)
 
 
@@ -75,7 +76,7 @@ def check_znodes_survive(context: ClusterContext, emptied: Collection[str]) -> N
             Code.USAGE,
             "the only coordination server cannot lose its disk; nothing was killed",
             "no other server has a copy of the znodes, and the brokers would refuse a service without their topics",
-            "start a cluster with --coordination 3, then: brokerdemo kill coordination:2 --lose-disk",
+            f"start a cluster with --coordination 3, then: {suggest('kill', 'coordination:2', '--lose-disk')}",
         )
     if not ensemble.can_restore(emptied):
         left = some(ensemble.holders(emptied)) or "none"
@@ -83,7 +84,7 @@ def check_znodes_survive(context: ClusterContext, emptied: Collection[str]) -> N
             Code.CONFLICT,
             f"this could delete the last copy of committed writes in {some(emptied)}; nothing was killed",
             f"only a majority of the voters is certain to have them all, and those left with their data are: {left}",
-            "brokerdemo status",
+            suggest("status"),
         )
 
 
@@ -120,7 +121,7 @@ def _plan(
     working = _running(context, state) - paused
     if uncopyable := [key for key in keys if working.isdisjoint(state.partitions[key].isr)]:
         holders = {broker for key in uncopyable for broker in state.partitions[key].replicas}
-        repairs = obstacles.repairs(context, sorted(holders - working)) or ["brokerdemo status"]
+        repairs = obstacles.repairs(context, sorted(holders - working)) or [suggest("status")]
         raise _refusal(ids, uncopyable, "no in-sync replica is running, so the records cannot be copied", repairs)
     racks = {broker: rack for broker, rack in state.racks.items() if broker in working - ids}
     # The others have a replica that is catching up.
@@ -128,14 +129,14 @@ def _plan(
         key: target for key in keys if racks.keys().isdisjoint(target := state.partitions[key].target)
     }
     if stranded and not racks:
-        raise _refusal(ids, keys, "no other broker is running that could take the records", ["brokerdemo add"])
+        raise _refusal(ids, keys, "no other broker is running that could take the records", [suggest("add")])
     # A move that is in progress is superseded, also if it goes to a broker that has died.
     gone = {broker for target in stranded.values() for broker in target}
     return dict(off_brokers(stranded, racks, gone).assignments) if stranded else {}
 
 
 def _refusal(ids: frozenset[int], keys: list[TopicPartition], why: str, repairs: list[str]) -> ClusterError:
-    do = [*repairs, f"or to lose those records: brokerdemo remove {_listed(ids)} --lose-data"]
+    do = [*repairs, f"or to lose those records: {suggest('remove', _listed(ids), '--lose-data')}"]
     what = f"this could delete the last copy of records of {_names(keys)}; no broker was removed"
     return ClusterError(Code.CONFLICT, what, why, "\n".join(do))
 

@@ -4,7 +4,6 @@ A change is merged into the /config znode by compare-and-set, as any ZooKeeper c
 every live broker of this host has reported that it applied the new version.
 """
 
-import shlex
 import time
 from collections.abc import Collection, Mapping
 from contextlib import suppress
@@ -49,6 +48,7 @@ from brokerdemo.cluster.waiting import Timeout, wait_until
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.plurals import some
 from brokerdemo.common.redaction import shown_value
+from brokerdemo.common.suggestions import suggest
 
 ANSWER_WITHIN_MS = 10_000
 OVERRIDES_MAX = 6
@@ -189,7 +189,7 @@ async def _set(
     """
     if not asked or not all(asked):
         raise ClusterError(
-            Code.USAGE, "config set needs KEY=VALUE", "", f"brokerdemo config set {shlex.quote(scope)} log.level=debug"
+            Code.USAGE, "config set needs KEY=VALUE", "", suggest("config", "set", scope, "log.level=debug")
         )
     given = {name: value for name, value in asked.items() if value is not None}
     if check:
@@ -209,7 +209,9 @@ async def _set(
     if str(wanted.get(UNCLEAN_LEADER_ELECTION.name)).lower() == "true":
         registrations = (await context.coordination.read_or_last_known())[0].workers.values()
         if not all(registration.worker.is_on_loopback for registration in registrations):
-            warnings.append("this has no effect unless all brokers listen on loopback; use brokerdemo elect --unclean")
+            warnings.append(
+                f"this has no effect unless all brokers listen on loopback; use {suggest('elect', '--unclean')}"
+            )
     if warning := "\n".join(filter(None, (*warnings, note))):
         result["warning"] = warning
     return result
@@ -225,7 +227,7 @@ async def _overrides(context: ClusterContext, scope: Scope, changed: Collection[
             for name, value in SETTINGS.check(other.kind, config)[0].items():
                 unit_ms = unit_of.get(_broker_setting(name))
                 if unit_ms is not None and (other != scope or (_unit_ms(name) < unit_ms and name not in changed)):
-                    unset = f"brokerdemo config unset {shlex.quote(other)} {name}"
+                    unset = suggest("config", "unset", other, name)
                     lines.append(f"{other} keeps its own {name}={as_text(value)}; to remove it: {unset}")
     if len(lines) > OVERRIDES_MAX:
         return [*lines[: OVERRIDES_MAX - 1], f"{len(lines) - OVERRIDES_MAX + 1} more values override this change"]
@@ -336,7 +338,7 @@ async def _change(
         result["warning"] = f"the brokers no longer use {some(dropped)}, which {znode} did not hold any more"
     if unmet:
         note = "" if unmet.obstacle else "they may be cut off from the coordination service"
-        raise unmet.error(f"{znode} is written, but some brokers did not answer", "brokerdemo status", note, result)
+        raise unmet.error(f"{znode} is written, but some brokers did not answer", suggest("status"), note, result)
     return result
 
 
@@ -351,7 +353,7 @@ async def _write(
         if absent := [name for name, value in settings.items() if value is None and name not in config]:
             held = ", ".join(config) or "no setting"
             raise ClusterError(
-                Code.NOT_FOUND, f"{absent[0]} is not set", f"{znode} holds {held}", "brokerdemo config get"
+                Code.NOT_FOUND, f"{absent[0]} is not set", f"{znode} holds {held}", suggest("config", "get")
             )
         before_ns = time.monotonic_ns()
         return {name: value for name, value in {**config, **settings}.items() if value is not None}
@@ -374,7 +376,7 @@ async def checked(context: ClusterContext, scope: Scope, settings: Mapping[str, 
             rejected += check_legacy(values, await _of_cluster(context, zk))
     rejected = as_written(rejected, settings)
     if len(rejected) > 1:
-        what, do = f"{len(rejected)} settings cannot be set", f"brokerdemo config get {shlex.quote(scope)}"
+        what, do = f"{len(rejected)} settings cannot be set", suggest("config", "get", scope)
         raise ClusterError(Code.USAGE, what, "\n".join(explain(rejected)), do)
     if rejected:
         raise _usage(scope, rejected[0])
@@ -384,8 +386,7 @@ async def checked(context: ClusterContext, scope: Scope, settings: Mapping[str, 
 def _usage(scope: Scope, rejected: Rejected) -> ClusterError:
     name, value = shortened(rejected.name), shortened(rejected.value)
     what = f"{name}={value} cannot be set" if value else f"{name} is not a setting of {scope}"
-    quoted = shlex.quote(scope)
-    do = f"brokerdemo config set {quoted} {rejected.hint}=..." if rejected.hint else f"brokerdemo config get {quoted}"
+    do = suggest("config", "set", scope, f"{rejected.hint}=...") if rejected.hint else suggest("config", "get", scope)
     return ClusterError(Code.USAGE, what, rejected.reason, do)
 
 
@@ -397,7 +398,7 @@ async def _check_exists(context: ClusterContext, scope: Scope) -> None:
     brokers = context.brokers.by_id.keys() | state.workers.keys()
     if scope.kind == BROKER and scope.broker not in brokers:
         known = ", ".join(map(str, sorted(brokers)))
-        raise ClusterError(Code.NOT_FOUND, f"no broker {scope.name}", f"brokers: {known}", "brokerdemo status")
+        raise ClusterError(Code.NOT_FOUND, f"no broker {scope.name}", f"brokers: {known}", suggest("status"))
     if scope.kind == TOPIC and scope.name not in state.topics:
         known = some(state.topics, 20) or "none"
-        raise ClusterError(Code.NOT_FOUND, f"no topic {scope.name}", f"topics: {known}", "brokerdemo topics list")
+        raise ClusterError(Code.NOT_FOUND, f"no topic {scope.name}", f"topics: {known}", suggest("topics", "list"))

@@ -5,7 +5,6 @@ of a new topic with the controller's algorithm, and the controller elects the le
 does both.
 """
 
-import shlex
 import time
 import uuid
 from collections import Counter
@@ -41,6 +40,7 @@ from brokerdemo.cluster.waiting import Obstacle, Timeout, Unmet, wait_until
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.events import partition_name
 from brokerdemo.common.plurals import plural, some
+from brokerdemo.common.suggestions import suggest
 from brokerdemo.common.topic_partition import TopicPartition
 from brokerdemo.observe.model.entities import NO_LEADER, Partition
 
@@ -63,14 +63,14 @@ async def create(
     try:
         check_new_name(name, state.topics, next(iter(context.brokers.by_id.values())).data_dir)
     except ValueError as error:
-        raise ClusterError(Code.USAGE, str(error), "", "brokerdemo topics create orders") from None
+        raise ClusterError(Code.USAGE, str(error), "", suggest("topics", "create", "orders")) from None
     config = await checked(context, Scope(f"topic:{name}"), configs or {})
     racks = state.racks
     absent = sorted(await _members(context) - racks.keys() - state.draining.brokers)
     try:
         check_partitions(name, partitions, rf, state.partition_counts())
     except ValueError as error:
-        raise ClusterError(Code.USAGE, str(error), "", "brokerdemo topics list") from None
+        raise ClusterError(Code.USAGE, str(error), "", suggest("topics", "list")) from None
     try:
         existing = {(topic, number): p.replicas for (topic, number), p in state.partitions.items()}
         placed = assign_new_topic(partitions, rf, racks, existing, absent)
@@ -79,7 +79,7 @@ async def create(
             Code.USAGE,
             f"topic {name} cannot be created",
             str(error),
-            f"brokerdemo topics create {name} -p {partitions} -r {max(1, min(rf, len(racks) + len(absent)))}",
+            suggest("topics", "create", name, "-p", partitions, "-r", max(1, min(rf, len(racks) + len(absent)))),
         ) from None
     held = Counter(broker for replicas in [*existing.values(), *placed.values()] for broker in replicas)
     host.check_open_files(len(context.brokers.by_id), max(held[broker] for broker in context.brokers.by_id))
@@ -104,7 +104,7 @@ async def create(
                 raise
             there = "topic" if error.index == 0 else "a configuration for topic"
             raise ClusterError(
-                Code.CONFLICT, f"{there} {name} exists already", "", f"brokerdemo topics describe {name}"
+                Code.CONFLICT, f"{there} {name} exists already", "", suggest("topics", "describe", name)
             ) from None
     context.log.emit({"event": "topic_created", "topic": name, "partitions": partitions, "rf": rf})
 
@@ -160,7 +160,7 @@ class ZnodeAdmin(SettingRequests):
         result: CreatedTopic = {"name": name, "partitions": state.partitions_json(name), "ms": ms}
         if unmet:
             what = f"topic {name} is created, but some partitions got no leader"
-            raise unmet.error(what, "brokerdemo status --wide", result=result)
+            raise unmet.error(what, suggest("status", "--wide"), result=result)
         return result
 
     async def topics_list(self) -> TopicsReply:
@@ -200,7 +200,7 @@ class ZnodeAdmin(SettingRequests):
             return "the controller to delete it" if stat is not None and stat.czxid == created_zxid else ""
 
         if unmet := await wait_until(context.log, check, timeout, partial(obstacles.of_controller, context)):
-            raise unmet.error(f"topic {name} was not deleted", "brokerdemo status", "the deletion remains pending")
+            raise unmet.error(f"topic {name} was not deleted", suggest("status"), "the deletion remains pending")
         return {"name": name, "ms": round((time.monotonic_ns() - began_ns) / 1e6, 3)}
 
     async def topics_rebalance(self, *, within_ms: Ms = None) -> RebalanceReply:
@@ -210,7 +210,7 @@ class ZnodeAdmin(SettingRequests):
 
 
 def no_topic(name: str, known: list[str]) -> ClusterError:
-    create = f"brokerdemo topics create {shlex.quote(name)}"
+    create = suggest("topics", "create", name)
     return ClusterError(Code.NOT_FOUND, f"no topic {name}", f"topics: {some(known, 20) or 'none'}", create)
 
 
@@ -235,7 +235,7 @@ async def _rebalance(context: ClusterContext, request: Request, timeout: Timeout
 
     if unmet := await wait_for_state(context, check, timeout, find_obstacle):
         note = "the controller continues the reassignment"
-        raise unmet.error("the replicas have not all moved", "brokerdemo status --wide", note)
+        raise unmet.error("the replicas have not all moved", suggest("status", "--wide"), note)
     changed = {
         partition_name(*key): list(p.replicas)
         for key, p in sorted(partitions.items())
@@ -255,11 +255,11 @@ async def _request_rebalance(context: ClusterContext, timeout: Timeout) -> None:
                 Code.CONFLICT,
                 "another request to move replicas is pending",
                 f"the controller has not processed {znodes.REASSIGN_PARTITIONS} yet",
-                "brokerdemo status",
+                suggest("status"),
             ) from None
 
         async def check() -> str:
             return "the controller to accept the request" if await zk.exists(znodes.REASSIGN_PARTITIONS) else ""
 
         if unmet := await wait_until(context.log, check, timeout, partial(obstacles.of_controller, context)):
-            raise unmet.error("the replicas have not all moved", "brokerdemo status", "the request remains pending")
+            raise unmet.error("the replicas have not all moved", suggest("status"), "the request remains pending")

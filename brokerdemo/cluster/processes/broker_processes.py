@@ -35,6 +35,7 @@ from brokerdemo.cluster.replies import BrokerExit
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.event_types import DiskFailed, Event, FaultInjected, LostBy, ProcessExited
 from brokerdemo.common.samples import BrokerSample, Writes
+from brokerdemo.common.suggestions import suggest
 from brokerdemo.faults.active import lasting_fault
 from brokerdemo.faults.kinds import LoseDisk, kind_of
 from coordination.client.close_session import extend_session
@@ -169,9 +170,7 @@ class LocalBroker(Process):
     async def _start(self, nursery: Background) -> Child:
         self._brokers.check_not_stopping()
         if self.alive:
-            raise ClusterError(
-                Code.CONFLICT, f"{self.name} is already running", "", f"brokerdemo restart {self.broker_id}"
-            )
+            raise ClusterError(Code.CONFLICT, f"{self.name} is already running", "", suggest("restart", self.broker_id))
         for directory in (self.data_dir.parent, self.data_dir, self.directory):
             directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         child, channel = await self._brokers.forks.fork_with_socket(
@@ -408,7 +407,7 @@ class LocalBrokers:
     def check_not_stopping(self) -> None:
         """Raise ClusterError (CONFLICT) if the cluster is stopping."""
         if self.stopping:
-            raise ClusterError(Code.CONFLICT, "the cluster is being stopped", "", "brokerdemo up")
+            raise ClusterError(Code.CONFLICT, "the cluster is being stopped", "", suggest("up"))
 
     async def wait_for_service(self, at_most_s: float) -> None:
         """Wait up to `at_most_s` for the embedded server to be ready again. An external service takes the full time."""
@@ -504,16 +503,16 @@ def start_failed(broker: LocalBroker, exited: ProcessExited) -> ClusterError:
             Code.CONFLICT,
             f"{broker.name} ended while starting ({how})",
             "another command or process sent it a signal",
-            f"brokerdemo restart {broker.broker_id}",
+            suggest("restart", broker.broker_id),
         )
     ended = broker.explain(exited)
     why = ended["why"]
     if disk_faults := broker.disk_faults:
         what = f"{broker.name} cannot start: {lasting_fault(disk_faults[0])}"
-        heal = f"brokerdemo heal {' '.join(fault['fault'] for fault in disk_faults)}"
-        return ClusterError(Code.ENVIRONMENT, what, why, f"{heal}\nbrokerdemo restart {broker.broker_id}")
+        heal = suggest("heal", *(fault["fault"] for fault in disk_faults))
+        return ClusterError(Code.ENVIRONMENT, what, why, f"{heal}\n{suggest('restart', broker.broker_id)}")
     if ended["cause"] != "error":
-        again = f"brokerdemo restart {broker.broker_id}, once that is repaired"
+        again = f"{suggest('restart', broker.broker_id)}, once that is repaired"
         return ClusterError(Code.ENVIRONMENT, f"{broker.name} ended while starting", why, again)
     is_id_taken = code == Code.CONFLICT and "another cluster" not in why
     return ClusterError(

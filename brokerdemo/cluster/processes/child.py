@@ -22,6 +22,7 @@ from brokerdemo.cluster.processes.host import start_time
 from brokerdemo.cluster.targets import Target
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.event_types import ProcessExited
+from brokerdemo.common.suggestions import suggest
 
 FDS_MAX = 8
 
@@ -288,7 +289,7 @@ class ZygoteClient:
                         child = await self._next_forked.receive()
         except (OSError, trio.EndOfChannel) as error:
             raise ClusterError(
-                Code.BUG, "no process can be started", "the zygote has ended", "brokerdemo down, then up"
+                Code.BUG, "no process can be started", "the zygote has ended", f"{suggest('down')}, then up"
             ) from error
         self.fault_table.forked(name, lambda: child.alive and not child.stopped)
         return child

@@ -31,6 +31,7 @@ from brokerdemo.cluster.targets import COORDINATION, Coordination
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.event_types import ELECTION_EVENTS, CoordinationStarted, ElectionEvent
 from brokerdemo.common.listeners import ALL_ADDRESSES, LOOPBACK
+from brokerdemo.common.suggestions import suggest
 from coordination.connect_string import host_and_port
 from coordination.ports import unused_ports
 lazy from coordination.storage import StorageError
@@ -208,8 +209,8 @@ class CoordinationServer(Process):
     def remedy(self) -> str:
         """The command that repairs the server's damaged data, or else that shows what its log advises."""
         if self._ensemble is not None and self._ensemble.can_restore([self.name]):
-            return f"brokerdemo kill {self.name} --lose-disk"
-        return f"brokerdemo logs {self.name}"
+            return suggest("kill", self.name, "--lose-disk")
+        return suggest("logs", self.name)
 
     def damage_error(self, do: str = "") -> ClusterError:
         """Return the error for a command that needs this server, whose data is damaged."""

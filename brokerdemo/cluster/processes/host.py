@@ -15,6 +15,7 @@ lazy import psutil
 
 from brokerdemo.cluster.up_options import PORT_MAX
 from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.common.suggestions import suggest
 from coordination.ports import check_free
 
 _TAIL_LINES = 3
@@ -156,7 +157,7 @@ def check_ports_free(host: str, users: Mapping[int, str]) -> None:
     """Raise ClusterError if a port is in use or cannot be bound on `host`. `users` maps each port to its purpose."""
     for port, user in users.items():
         if not 0 <= port <= PORT_MAX:
-            raise ClusterError(Code.USAGE, f"{user} would need port {port}", "", "brokerdemo up --base-port auto")
+            raise ClusterError(Code.USAGE, f"{user} would need port {port}", "", suggest("up", "--base-port", "auto"))
         try:
             check_free(host, port)
         except (OSError, UnicodeError) as error:
@@ -164,7 +165,7 @@ def check_ports_free(host: str, users: Mapping[int, str]) -> None:
                 raise _busy(port, user) from None
             reason = getattr(error, "strerror", "it is not a host name")
             what = f"port {port} cannot be bound: {reason}" if port else f"{host} cannot be bound: {reason}"
-            do = "brokerdemo up --base-port auto" if port else "brokerdemo up --host 127.0.0.1"
+            do = suggest("up", "--base-port", "auto") if port else suggest("up", "--host", "127.0.0.1")
             raise ClusterError(Code.ENVIRONMENT, what, "", do) from None
 
 
@@ -177,7 +178,7 @@ def _busy(port: int, user: str) -> ClusterError:
         Code.CONFLICT,
         f"port {port} is in use{by}",
         f"it is needed for {user}",
-        "brokerdemo up --base-port auto        or: brokerdemo up --base-port 29092",
+        f"{suggest('up', '--base-port', 'auto')}        or: {suggest('up', '--base-port', '29092')}",
     )
 
 

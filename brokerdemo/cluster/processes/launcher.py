@@ -21,6 +21,7 @@ lazy from brokerdemo.cluster import state_dir
 lazy from brokerdemo.cluster.control_socket import client
 lazy from brokerdemo.cluster.up_options import UpOptions
 lazy from brokerdemo.common.errors import ClusterError, Code
+lazy from brokerdemo.common.suggestions import SELECTION
 
 RECEIVED = b"\n"
 """The launcher's acknowledgement that the cluster is ready. If it does not arrive, the supervisor stops the cluster."""
@@ -120,6 +121,7 @@ def start(options: UpOptions, new_zygote: Callable[[], Zygote] = spawn) -> Gener
     zygote, _early = _early or new_zygote(), None
     variables = {name: os.environ.get(name) for name in PER_CLUSTER_VARIABLES}
     request = {"options": options.to_json(), "asked_ns": zygote.started_ns, "variables": variables}
+    request["selection"] = SELECTION.get()
     started = False
     try:
         with suppress(BrokenPipeError):  # a zygote that has died is reported below

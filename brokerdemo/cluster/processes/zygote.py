@@ -29,6 +29,7 @@ from typing import Any, NoReturn
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.processes.host import open_pidfd
 from brokerdemo.common.errors import ClusterError
+from brokerdemo.common.suggestions import SELECTION, Selection
 from coordination.__main__ import prepare
 from coordination.faults import disk
 from coordination.faults.sockets import network
@@ -91,6 +92,7 @@ def run(from_launcher: int, to_launcher: int, loaded: dict[str, int]) -> int:
     if not line:
         return 0  # the command failed before it started a cluster
     asked = json.loads(line)
+    SELECTION.set(Selection(*asked["selection"]))  # for the errors and warnings of the start
     for name, value in asked["variables"].items():
         if value is None:
             os.environ.pop(name, None)

@@ -8,6 +8,7 @@ import trio
 
 from brokerdemo.common.durations import NS_PER_S
 from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.common.suggestions import suggest
 from brokerdemo.kafka.api.fetch import FETCH
 from brokerdemo.kafka.api.list_offsets import LIST_OFFSETS
 from brokerdemo.kafka.api.metadata import MetadataResponseTopic
@@ -147,10 +148,11 @@ class ProducerLoop:
 def _unreadable(topic: str, damage: DamagedRecordsError) -> ClusterError:
     """Return the error for a user, which says how to read on."""
     what = f"{topic}/{damage.partition} is damaged at offset {damage.offset}"
-    read_on = f"brokerdemo consume {topic} -p {damage.partition} --from"
+    read_on = ("consume", topic, "-p", damage.partition, "--from")
     if damage.next_offset is not None and damage.next_offset > damage.offset:
-        return ClusterError(Code.UNHEALTHY, what, damage.why, f"{read_on} {damage.next_offset}")
-    do = f"brokerdemo status, for the damaged offsets and their repair\nor to read on after them: {read_on} OFFSET"
+        return ClusterError(Code.UNHEALTHY, what, damage.why, suggest(*read_on, damage.next_offset))
+    do = f"{suggest('status')}, for the damaged offsets and their repair"
+    do += f"\nor to read on after them: {suggest(*read_on, 'OFFSET')}"
     return ClusterError(Code.UNHEALTHY, what, damage.why, do)
 
 

@@ -19,6 +19,7 @@ from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.event_types import BaseEvent, Outage, TargetRoles, is_a, is_evidence, is_prober_exit
 from brokerdemo.common.events import JSON
 from brokerdemo.common.internal_topics import PROBER_TOPIC
+from brokerdemo.common.suggestions import suggest
 from brokerdemo.observe.fault_report import FaultReport, StopReport
 from brokerdemo.observe.model import recovery
 from brokerdemo.observe.model.entities import Change, PartitionChange
@@ -383,7 +384,7 @@ class ClusterModel:
         """Return the fault with this id, or the latest for `last`. Raise ClusterError (NOT_FOUND) if there is none."""
         fault = self.latest[-1] if name == "last" and self.latest else self.faults.get(name)
         if fault is None:
-            raise self._not_found(f"no fault {name!r}", "brokerdemo kill random")
+            raise self._not_found(f"no fault {name!r}", suggest("kill", "random"))
         return fault
 
     @property
@@ -395,7 +396,7 @@ class ClusterModel:
         """Return the stop with this id, or the latest for `last`. Raise ClusterError (NOT_FOUND) if there is none."""
         stop = self.last_stop if name == "last" else self.stops.get(name)
         if stop is None:
-            raise self._not_found(f"no stop or move {name!r}", "brokerdemo restart all --rolling")
+            raise self._not_found(f"no stop or move {name!r}", suggest("restart", "all", "--rolling"))
         return stop
 
     def _not_found(self, what: str, do: str) -> ClusterError:

@@ -15,6 +15,7 @@ from brokerdemo.common.events import (
 from brokerdemo.common.moments import REPLICATED
 from brokerdemo.common.plurals import describe_offsets, listed, noun_for, plural, some
 from brokerdemo.common.process_names import processes_name
+from brokerdemo.common.suggestions import suggest
 from brokerdemo.observe.model.entities import NO_LEADER
 from brokerdemo.observe.model.outages import Cause
 from brokerdemo.observe.statements import types as t
@@ -85,7 +86,7 @@ _WORDS: Final[Mapping[object, str]] = {
     Method.EXIT_SEEN: "the process ended without a command: times count from when that was seen",
     Method.DELETION_SEEN: "a client deleted the znode: times count from when that was seen",
     Missing.CONTROLLER: "there is no controller",
-    Missing.ELECTION: "/master belongs to no registered broker; to allow an election: brokerdemo zk delete /master",
+    Missing.ELECTION: "/master belongs to no registered broker",
     Missing.ENSEMBLE_LEADER: "no coordination server leads the others",
     Missing.COORDINATION: "the coordination service does not answer, so this is the last known state",
     t.PartitionState.UNDER_REPLICATED: "{partitions} [is|are] under-replicated: {brokers} {are} not in sync",
@@ -561,6 +562,8 @@ def _condition(condition: t.Condition, most: int) -> str:
         case t.ProcessesAre(processes, state, reason):
             are = _inflect(f"[is|are] {_STATES.get(state, state)}", processes)
             return f"{processes_name(processes)} {are}" + (f": {reason}" if reason else "")
+        case Missing.ELECTION:
+            return f"{_WORDS[condition]}; to allow an election: {suggest('zk', 'delete', '/master')}"
         case Missing():
             return _WORDS[condition]
         case t.Offline(names):

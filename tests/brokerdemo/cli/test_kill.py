@@ -6,6 +6,7 @@ from collections.abc import Callable
 import pytest
 
 from brokerdemo.cluster.control_socket.client import ControlClient
+from brokerdemo.common.suggestions import Selection
 from tests.brokerdemo.cli.conftest import FAULT, STATUS, Cli, Fake, Rejection
 
 
@@ -132,7 +133,10 @@ def test_ctrl_c_claims_nothing_if_the_state_cannot_be_read(fake: Fake, cli: Cli)
 def test_a_hint_comes_from_the_supervisor_and_names_the_selected_cluster(
     start_fake: Callable[[str], Fake], cli: Cli
 ) -> None:
-    start_fake("other").answers["timeline"] = lambda request: {**FAULT, "repair": ["brokerdemo resume 2"]}
+    def timeline(request):
+        return {**FAULT, "repair": [Selection(**request["selection"]).command("resume", "2")]}
+
+    start_fake("other").answers["timeline"] = timeline
     out = cli("timeline --cluster other").out
     assert ("brokerdemo resume 2 --cluster other" in out, "restart" in out) == (True, False)
 

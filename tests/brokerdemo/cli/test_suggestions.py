@@ -1,42 +1,74 @@
 """A suggested command keeps the scope of the typed one, and a topic that cannot be found is named."""
 
 import json
-import shlex
 
 import pytest
 
-from brokerdemo.cli import kafka_admin
-from brokerdemo.cli.suggestions import Scope
+from brokerdemo.cli import exercise, kafka_admin
+from brokerdemo.cluster.control_socket import verbs
+from brokerdemo.cluster.control_socket.client import ControlClient
+from brokerdemo.common.suggestions import SELECTION, Selection, suggest
 from brokerdemo.kafka.errors import ErrorCode
 from tests.brokerdemo.kafka.client.kafka_with_groups import KafkaWithGroups
 
-NAMED = (Scope(cluster="two"), " --cluster two")
-REMOTE = (Scope(bootstrap="[::1]:9092", client_config="my file"), " --bootstrap '[::1]:9092' --client-config 'my file'")
+NAMED = Selection(cluster="two")
+REMOTE = Selection(bootstrap="[::1]:9092", client_config="my file")
 
 
 @pytest.mark.parametrize(
-    ("scope", "options", "text"),
+    ("selection", "words", "expected"),
     [
-        (*NAMED, "brokerdemo down{}, then brokerdemo up{} as before"),
-        (*NAMED, "brokerdemo reset --heal-only{}\nor: brokerdemo reset --yes{}"),
-        (*NAMED, "brokerdemo timeline{}     to remove it: brokerdemo heal r1{}"),
-        (*NAMED, "(see `brokerdemo events{}`) or brokerdemo cut client:shop{}."),
-        (*NAMED, "brokerdemo config set 'group:a b' log.level=...{}"),
-        (*NAMED, "brokerdemo down --all -y; brokerdemo status --cluster=one; brokerdemo doctor"),
-        (*REMOTE, "brokerdemo reassign plan --brokers 1,2{} | brokerdemo reassign apply -{}"),
-        (*REMOTE, "brokerdemo produce orders -K:{} < FILE"),
-        (*REMOTE, "brokerdemo consume{} -- orders"),
-        (*REMOTE, "brokerdemo produce orders -K : -p 1, -bhost:1 -F file"),
-        (*REMOTE, "brokerdemo groups describe " + shlex.quote("it's -b") + "{}"),
+        (Selection(), ["restart", 2], "restart 2"),
+        (NAMED, ["heal", "r1"], "heal r1 --cluster two"),
+        (NAMED, ["config", "set", "group:a b", "log.level=..."], "config set 'group:a b' log.level=... --cluster two"),
+        (NAMED, ["down", "--all", "-y"], "down --all -y"),
+        (NAMED, ["status", "--cluster=one"], "status --cluster=one"),
+        (NAMED, ["up", "--name", "three"], "up --name three"),
+        (REMOTE, ["reassign", "apply", "-"], "reassign apply - --bootstrap '[::1]:9092' --client-config 'my file'"),
+        (REMOTE, ["up", "-d"], "up -d"),
+        (Selection(bootstrap="a:1"), ["groups", "describe", "my -b"], "groups describe 'my -b' --bootstrap a:1"),
+        # These would act on the local cluster.
+        (Selection(bootstrap="a:1"), ["topics", "rebalance"], "reassign plan --bootstrap a:1"),
+        (Selection(bootstrap="a:1"), ["status", "--wide"], "topics list --bootstrap a:1"),
     ],
 )
-def test_options_are_added_once_at_the_end_of_each_command(scope, options, text):
-    expected = text.replace("{}", options)
-    assert scope.complete(text.replace("{}", "")) == scope.complete(expected) == expected
+def test_a_command_gets_the_options_that_it_takes_and_lacks(selection, words, expected):
+    with SELECTION.set(selection):
+        assert suggest(*words) == f"brokerdemo {expected}"
 
 
-def test_the_local_status_is_not_suggested_for_another_cluster():
-    assert Scope(bootstrap="a:1").complete("brokerdemo status") == "brokerdemo topics list --bootstrap a:1"
+def test_the_selection_ends_with_its_command(cli):
+    assert "brokerdemo up -n 5 -d --cluster two" in cli("status --cluster two").err
+    assert suggest("status") == "brokerdemo status"
+
+
+@pytest.mark.parametrize("verb", [verbs.ping(), verbs.down()], ids=["ping", "down"])
+def test_a_request_that_an_earlier_release_must_accept_has_no_selection(fake, verb):
+    fake.answers["down"] = lambda request: {}
+    with SELECTION.set(NAMED):
+        ControlClient.find().call(verb)
+    assert fake.requests == [{"verb": verb.verb}]
+
+
+def test_the_commands_in_the_text_of_an_exercise_name_the_cluster(capsys):
+    with SELECTION.set(NAMED):
+        exercise._show("`brokerdemo kill 2` kills one.")
+    assert "brokerdemo --cluster two kill 2` kills one." in capsys.readouterr().out
+
+
+@pytest.mark.processes
+def test_an_error_in_the_start_names_the_cluster(cli, tmp_path):
+    (tmp_path / "file").touch()
+    ran = cli(f"up -d -n 1 --cluster two --base-port auto --data {tmp_path}/file/data")
+    assert "brokerdemo up --data ./data --cluster two" in ran.err
+
+
+@pytest.mark.brokers(n=3, session_timeout="8s", topics={"payments": (1, 3)}, settings={"message.max.bytes": "50000"})
+def test_the_supervisor_suggests_commands_for_the_cluster_of_each_request(brokers, cli):
+    line = "topics describe ordres --json"
+    named = cli(f"{line} --cluster {brokers.name}").json["error"]
+    assert named["do"] == f"brokerdemo topics create ordres --cluster {brokers.name}"
+    assert cli(line, BROKERDEMO_CLUSTER=brokers.name).json["error"]["do"] == "brokerdemo topics create ordres"
 
 
 async def test_a_forbidden_topic_is_not_called_missing(nursery, monkeypatch, autojump_clock):

@@ -107,10 +107,8 @@ PACKAGE = Path(kinds.__file__).parents[1]
 NAMES = {name for kind in KINDS.values() for name in (kind.key, kind.kind, kind.group) if name}
 ACTIONS = {"kill", "pause", "restart"}
 """These also name requests, stops, and the shell commands of a drill, which have lists of their own."""
-OTHER_LISTS = {
-    "cli/__init__.py": "the commands",
-    "cli/suggestions.py": "the commands",
-}
+COMMANDS = PACKAGE / "cli" / "__init__.py"
+"""The list of all commands, some of which have the name of the fault that they inject."""
 
 
 def lists_of_kinds(source):
@@ -151,7 +149,6 @@ def test_a_list_of_kinds_is_recognised(source):
 
 
 def test_only_the_registry_lists_the_kinds():
-    paths = (path for path in PACKAGE.rglob("*.py") if path.parent != PACKAGE / "faults")
+    paths = (path for path in PACKAGE.rglob("*.py") if path.parent != PACKAGE / "faults" and path != COMMANDS)
     lines = {path.relative_to(PACKAGE).as_posix(): list(lists_of_kinds(path.read_text())) for path in paths}
-    assert {name: found for name, found in lines.items() if found and name not in OTHER_LISTS} == {}
-    assert [name for name in OTHER_LISTS if not lines[name]] == []
+    assert {name: found for name, found in lines.items() if found} == {}

@@ -10,6 +10,7 @@ import trio
 from brokerdemo.cluster.external.requirements import REQUEST_LOGS
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.event_types import PartitionStatus
+from brokerdemo.common.suggestions import suggest
 from brokerdemo.common.topic_partition import TopicPartition
 from brokerdemo.kafka.client import real_time as time
 from brokerdemo.kafka.record_batch import CorruptBatchError
@@ -133,7 +134,7 @@ class RequestLogs:
                     key, Path(self._cluster.view.broker(broker)["data_dir"]), self._logs.get(key), self._convert
                 )
         why = "the log of each in-sync replica is damaged"
-        raise ClusterError(Code.UNHEALTHY, f"the records of {key} cannot be judged", why, "brokerdemo status")
+        raise ClusterError(Code.UNHEALTHY, f"the records of {key} cannot be judged", why, suggest("status"))
 
 
 def _log(partition: TopicPartition, data_dir: Path, previous: Log | None, convert: Convert | None) -> Log:
