@@ -3,7 +3,7 @@
 import heapq
 import time
 from operator import attrgetter
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from brokerdemo.broker.ack_table import AckTableWriter
 from brokerdemo.broker.coordinator.group_coordinator_service import GroupCoordinatorService
@@ -14,11 +14,8 @@ from brokerdemo.broker.serving.kafka_apis import KafkaApis
 from brokerdemo.broker.timers import monotonic_ms
 from brokerdemo.common.events import partition_name
 from brokerdemo.common.internal_topics import OWN_TOPICS
-from brokerdemo.common.samples import EPOCHS_MAX
+from brokerdemo.common.samples import EPOCHS_MAX, BrokerLogs, BrokerSample, GroupSample, LogSample
 from brokerdemo.kafka.client_ids import is_internal_client
-
-if TYPE_CHECKING:
-    from brokerdemo.common.samples import BrokerLogs, BrokerSample, GroupSample, LogSample
 
 OVERDUE_SHARE: Final = 0.4
 OVERDUE_MS: Final = 7_000

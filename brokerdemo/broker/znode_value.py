@@ -7,7 +7,7 @@ from functools import lru_cache, wraps
 from typing import cast
 
 VALUE_VERSION = 1
-_MISSING = object()
+_MISSING = sentinel("_MISSING")
 
 
 class ZnodeValueError(ValueError):

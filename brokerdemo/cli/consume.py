@@ -207,7 +207,7 @@ class Printed(NamedTuple):
     record: Record
 
 
-Format = Callable[[Printed], bytes]
+type Format = Callable[[Printed], bytes]
 
 
 def _size(content: bytes | None) -> int:

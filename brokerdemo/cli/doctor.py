@@ -11,7 +11,6 @@ from typing import Literal
 
 import typer
 
-import brokerdemo
 from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.app import PrintedError
@@ -24,8 +23,9 @@ from brokerdemo.cluster.up_options import DEFAULT_BASE_PORT, DEFAULT_COORDINATIO
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.plurals import plural
 from brokerdemo.common.suggestions import suggest
+from brokerdemo.version import version as own_version
 
-Level = Literal["ok", "warn", "fail"]
+type Level = Literal["ok", "warn", "fail"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -168,7 +168,7 @@ def _clusters() -> Iterator[Check]:
 
 def versions() -> dict[str, str]:
     """Return the versions of brokerdemo, Python, the operating system and the dependencies."""
-    release, _, commit = brokerdemo.__version__.partition("+")
+    release, _, commit = own_version().partition("+")
     by_name = {"brokerdemo": release, "commit": commit or "unknown"}
     by_name |= {"python": platform.python_version(), "system": platform.platform()}
     return by_name | {name: importlib.metadata.version(name) for name in ("trio", "kazoo", "structlog", "typer")}

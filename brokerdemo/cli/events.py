@@ -24,11 +24,11 @@ from brokerdemo.observe import event_line
 lazy from brokerdemo.cluster.event_requests import own_changes
 lazy from brokerdemo.dashboard.recording import Recording, page_with
 lazy from brokerdemo.observe.fault_report import FaultReport, IncidentReport, StopReport
-lazy from brokerdemo.observe.incident import incident_of
+lazy from brokerdemo.observe.incident import all_changes, incident_of, rows_of, summarised_changes
 lazy from brokerdemo.observe.model.cluster_model import ClusterModel
 lazy from brokerdemo.observe.statements.measurements import Reports
-lazy from brokerdemo.observe.timeline import Timeline, timeline_of, verbose_timeline_of
-lazy from brokerdemo.observe.waterfall import draw
+lazy from brokerdemo.observe.timeline import Timeline, lines_of, timeline_of, verbose_timeline_of
+lazy from brokerdemo.observe.waterfall import draw, render_lines
 
 
 def add(app: typer.Typer) -> None:
@@ -318,13 +318,11 @@ def _replayed(fault: str, events: list[Any], verbose: bool) -> _Reports:
 
 def _show_changes_and_exit(events: list[Any], verbose: bool) -> None:
     """List the changes of a cluster that has had no fault, such as those of `add`. Return only if it has none."""
-    from brokerdemo.observe import incident, timeline, waterfall
-
     model, look = ClusterModel(events), screen.look()
     ready_ns = next((event["t_ns"] for event in events if event["event"] == "cluster_ready"), model.now_ns)
-    if changes := (incident.all_changes if verbose else incident.summarised_changes)(model, ready_ns):
-        lines = timeline.lines_of(incident.rows_of(model, changes), changes[0].t_ns)
-        for line in waterfall.render_lines(lines, look.width, look.paint):
+    if changes := (all_changes if verbose else summarised_changes)(model, ready_ns):
+        lines = lines_of(rows_of(model, changes), changes[0].t_ns)
+        for line in render_lines(lines, look.width, look.paint):
             screen.out(line)
         screen.say("no fault has been injected, so there is no recovery to time")
         raise typer.Exit(Code.NOT_FOUND) from None

@@ -18,6 +18,7 @@ from brokerdemo.common.redaction import shown_command
 from brokerdemo.testing.judge.verdict import ACCEPTABLE
 lazy from brokerdemo.cli.explore_options import Options, new_exploration, resumed_exploration, save_progress
 lazy from brokerdemo.observe.sequence_diagram import render
+lazy from brokerdemo.testing.explore import exploration as explorer
 lazy from brokerdemo.testing.explore import report
 lazy from brokerdemo.testing.explore.description import Description
 lazy from brokerdemo.testing.explore.exploration import Exploration
@@ -363,11 +364,9 @@ def _show_rewritten_commands(exploration: Exploration) -> None:
 
 def _list(exploration: Exploration, *, as_json: bool) -> None:
     """Make the clean runs, and print the points that are left to try."""
-    from brokerdemo.testing.explore.exploration import explore
-
     with cleaning_up_first(_STOPPED):
         screen.say(_STARTING)
-        explore(exploration, lambda _: None)
+        explorer.explore(exploration, lambda _: None)
     for line in report.introduction(exploration):
         screen.say(line)
     points = [str(point) for point in exploration.remaining]
@@ -379,8 +378,6 @@ def _list(exploration: Exploration, *, as_json: bool) -> None:
 
 def _explore(exploration: Exploration, options: Options, junit: str, *, as_json: bool) -> None:
     """Run the exploration, and print and save its result, also if it is interrupted."""
-    from brokerdemo.testing.explore.exploration import explore
-
     display = _Display(exploration, as_json=as_json)
 
     def save_and_show(outcome: Outcome[Description] | None) -> None:
@@ -393,7 +390,7 @@ def _explore(exploration: Exploration, options: Options, junit: str, *, as_json:
         with program_options.saving_junit(junit, partial(report.junit, exploration)), cleaning_up_first(stopped):
             save_progress(exploration, options)
             screen.say(_STARTING)
-            explore(exploration, save_and_show)
+            explorer.explore(exploration, save_and_show)
     finally:
         if exploration.outcomes and display.has_begun:
             write_report(exploration.directory / "report.html", report.page(exploration))

@@ -137,7 +137,8 @@ def new_exploration(options: Options, origin: Path | None = None) -> Exploration
     points = list(dict.fromkeys(map(_point, options.at)))
     _check_points(points, options, subject.plan)
     accepted, patterns = split_accepted(options.accept)
-    jobs_max = min(JOBS_MAX, JOBS_PER_CORE * _cores())
+    cores = os.process_cpu_count() or 1
+    jobs_max = min(JOBS_MAX, JOBS_PER_CORE * cores)
     takes_turns = options.check and not subject.needs_isolation
     return Exploration(
         subject=subject,
@@ -154,7 +155,7 @@ def new_exploration(options: Options, origin: Path | None = None) -> Exploration
         jobs=opt.whole_if_given(options.jobs, "--jobs", 1) or (1 if takes_turns else jobs_max),
         zookeeper_jobs=1 if options.jobs or re.search(r"\bcd ", options.command) else jobs_max,
         are_jobs_chosen=bool(options.jobs),
-        cores=_cores(),
+        cores=cores,
         odd_input=options.odd_input,
     )
 
@@ -361,10 +362,6 @@ def _check_points(points: list[Point], options: Options, plan: Plan) -> None:
             raise opt.usage("odd input needs input to go between", "--reads TOPIC")
     if DESTINATION in requests and not options.destination:
         raise opt.usage("--at names a fault of the destination, and there is none", "--destination 127.0.0.1:5432")
-
-
-def _cores() -> int:
-    return len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
 
 
 def _instances(text: str) -> int:

@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Container, Sequence
 from contextlib import nullcontext
 from functools import partial
-from typing import Annotated, Any, NamedTuple
+from typing import Annotated, Any, NamedTuple, assert_never
 
 import trio
 import typer
@@ -27,7 +27,7 @@ from brokerdemo.kafka.client.consumer import Begin, Place
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 
 Name = Annotated[str, typer.Argument(metavar="GROUP", description="Consumer group id.", show_default=False)]
-Ends = dict[PartitionKey, int | Unavailable]
+type Ends = dict[PartitionKey, int | Unavailable]
 """The high watermark of each partition that a group reads."""
 WATCH_EVERY_S = 0.5
 
@@ -347,4 +347,6 @@ async def _places(admin: AdminClient, partitions: list[PartitionKey], begin: Beg
         case Place.TIMESTAMP:
             at_time = await admin.offsets(dict.fromkeys(partitions, begin.number))
             wanted = {partition: offset if offset >= 0 else end[partition] for partition, offset in at_time.items()}
+        case _:
+            assert_never(begin.place)
     return {partition: min(max(offset, first[partition]), end[partition]) for partition, offset in wanted.items()}

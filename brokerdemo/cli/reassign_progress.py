@@ -37,7 +37,7 @@ SIZES_WITHIN_S: Final = 2.0
 RATE_WITHIN_S: Final = 1.0
 """For how long `reassign status` watches the copies of an external cluster, to get their rates."""
 
-Moving = Mapping[PartitionKey, OngoingPartitionReassignment]
+type Moving = Mapping[PartitionKey, OngoingPartitionReassignment]
 
 
 def local_status(*, brief: bool = False) -> Status | None:

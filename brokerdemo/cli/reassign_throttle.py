@@ -42,7 +42,7 @@ Option = Annotated[
         "Apply the plan again to change the rate, or with none to lift it.",
     ),
 ]
-Plan = Mapping[PartitionKey, list[int] | None]
+type Plan = Mapping[PartitionKey, list[int] | None]
 
 
 @contextmanager

@@ -13,6 +13,7 @@ from brokerdemo.cluster import state_dir
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.testing.judge.verdict import parse_accepted
 lazy from brokerdemo.cli import scenario_run
+lazy from brokerdemo.cluster.external import dry_run
 lazy from brokerdemo.cluster.external.commands import ExternalOptions
 lazy from brokerdemo.scenario import declare, external_run, runner
 lazy from brokerdemo.scenario.declare import Scenario, find
@@ -357,8 +358,6 @@ def _with_behaviour(scenarios: list[Scenario], kafka_version: str, like_kafka: b
 
 def _dry_run(scenario: Scenario, external: ExternalOptions, runs: int | None, as_json: bool) -> int:
     """Print what a scenario would find on an external cluster. Return the exit code."""
-    from brokerdemo.cluster.external import dry_run
-
     result = external_run.foresee(scenario, external, runs)
     if as_json:
         screen.emit({"name": scenario.full_name, **result}, schema=dry_run.SCHEMA)

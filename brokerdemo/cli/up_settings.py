@@ -33,7 +33,7 @@ _KEY_PARTS_MAX = 16
 _LONG_KEY = rf"""(?:\.[ \t]*+(?:[\w-]++|"(?:[^"\\\n]|\\.)*+"|'[^'\n]*+')[ \t]*+){{{_KEY_PARTS_MAX}}}"""
 """Finds a dotted key with too many parts, for which tomllib needs the square of their number in time and memory."""
 
-Given = Mapping[str, str | bool | list[str] | None]
+type Given = Mapping[str, str | bool | list[str] | None]
 """The option values as typer passes them to a command, keyed by parameter name."""
 
 

@@ -15,7 +15,6 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-import brokerdemo
 from brokerdemo.cluster import deletions, lost_records, state_dir, targets
 from brokerdemo.cluster.armed_rules import RequestFaults
 from brokerdemo.cluster.background import Background
@@ -54,6 +53,7 @@ from brokerdemo.common.event_types import (
 )
 from brokerdemo.common.events import NO_FENCE
 from brokerdemo.common.listeners import ALL_ADDRESSES, LOOPBACK, PLAINTEXT, format_endpoints
+from brokerdemo.version import version
 from coordination.connect_string import host_and_port
 from coordination.ports import unused_ports
 lazy from brokerdemo.kafka.client import admin
@@ -295,7 +295,7 @@ class ClusterContext:
             "name": self.options.name,
             "pid": os.getpid(),
             "start_time": start_time(os.getpid()),
-            "version": brokerdemo.__version__,
+            "version": version(),
             "socket": os.fspath(self.paths.socket_path),
             "connect": self.brokers.connect,
             "ports": {str(broker.broker_id): broker.port for broker in self.brokers.by_id.values()},

@@ -33,7 +33,7 @@ BATCH_MAX = 500
 """The number of events that a client gets with one write."""
 RETRY_WRITE_S = 1.0
 _to_json = json.JSONEncoder(separators=(",", ":"), default=str).encode
-_Listener = Callable[[BaseEvent, Update], None]
+type _Listener = Callable[[BaseEvent, Update], None]
 
 
 class FellBehindError(ClusterError):

@@ -33,7 +33,7 @@ from brokerdemo.observe.model.cluster_model import Update
 from brokerdemo.observe.model.entities import PartitionChange, Process
 
 _OF_LOGS = names_of(LeaderStarted | LogTruncated | RecordsGivenUp)
-_EntryId = tuple[int | None, int]
+type _EntryId = tuple[int | None, int]
 """A broker, and the number of an entry in its table. The records that a partition has inherited have no broker."""
 
 

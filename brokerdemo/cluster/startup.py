@@ -15,7 +15,6 @@ from contextlib import suppress
 
 import trio
 
-import brokerdemo
 import coordination
 from brokerdemo.broker import znodes
 from brokerdemo.broker.config.config_znodes import change_config, read_config
@@ -48,13 +47,14 @@ from brokerdemo.common.listeners import LOOPBACK, PLAINTEXT, SECURE_LISTENERS, A
 from brokerdemo.common.plurals import plural, some
 from brokerdemo.common.suggestions import suggest
 from brokerdemo.observe.model.entities import Leadership
+from brokerdemo.version import version
 from coordination.connect_string import host_and_port
 from coordination.exception_groups import first_leaf
 
 OFFLINE_CHECK_S = 1.0
 LEFTOVERS_END_WITHIN_S = 5.0
 
-ReportStep = Callable[[str, str, float], Awaitable[None]]
+type ReportStep = Callable[[str, str, float], Awaitable[None]]
 """A callback for a finished step. It takes the step's name, a detail, and the milliseconds since `up` was run."""
 
 
@@ -124,7 +124,7 @@ class Startup:
                 "seed": context.seed,
                 "brokers": list(options.ids),
                 "certificates": options.certificates,
-                "version": brokerdemo.__version__,
+                "version": version(),
                 "unsafe": options.unsafe,
             }
         )

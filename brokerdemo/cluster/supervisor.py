@@ -42,7 +42,7 @@ from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.common import errors
 from brokerdemo.common.errors import ClusterError, Code
 
-LauncherPipe = trio.StapledStream[trio.lowlevel.FdStream, trio.lowlevel.FdStream]
+type LauncherPipe = trio.StapledStream[trio.lowlevel.FdStream, trio.lowlevel.FdStream]
 
 # The model keeps much of what it allocates. With CPython's default of 700, garbage collection took a sixth of the
 # supervisor's CPU time in a restart with 10,000 partitions.

@@ -27,7 +27,7 @@ type Coordination = str
 type Target = int | Coordination
 COORDINATION: Coordination = "coordination"
 
-Kind = Literal[
+type Kind = Literal[
     "ids",
     "controller",
     "worker",

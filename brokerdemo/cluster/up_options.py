@@ -44,9 +44,9 @@ SECURE_PORT_DISTANCE = 1000
 """The offset from a broker's port to its TLS or SASL port, unless the operating system chooses the ports."""
 LOAD_PER_S_MAX = 100_000
 KAFKA_VERSIONS = (3, 4)
-Given = Mapping[str, Any]
+type Given = Mapping[str, Any]
 _NONE: Given = {}
-_Errors = Iterator[tuple[str, str, str]]
+type _Errors = Iterator[tuple[str, str, str]]
 """The problem, the reason and a suggestion for each invalid option."""
 EXTERNAL = "EXTERNAL"
 """The name of the listener on the brokers' usual ports, if clients reach these through a port mapping.

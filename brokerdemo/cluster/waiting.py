@@ -20,7 +20,7 @@ OBSTACLE_S = 0.5
 """How long an obstacle must last to end a wait. Another command may be about to remove it."""
 NO_RESPONSE = "the cluster to respond"
 
-Check = Callable[[], Awaitable[str]]
+type Check = Callable[[], Awaitable[str]]
 """Returns what is still missing, to follow the words "waiting for", or an empty string once the condition holds."""
 
 

@@ -17,8 +17,8 @@ SECURE_LISTENERS = ("SSL", "SASL_PLAINTEXT", "SASL_SSL")
 """The possible names of the listener for TLS and SASL, which is named after its security protocol."""
 _PORT_MAX = 65_535
 
-Address = tuple[str, int]
-Endpoints = Mapping[str, Address]
+type Address = tuple[str, int]
+type Endpoints = Mapping[str, Address]
 """A host and a port for each listener name."""
 
 _ENDPOINT = re.compile(

@@ -55,7 +55,7 @@ from brokerdemo.observe.model.outages import Cause, cause_of, has_leader
 from brokerdemo.observe.model.state import State
 from brokerdemo.observe.statements.wording import why
 
-Values = dict[str, Any]
+type Values = dict[str, Any]
 
 LABEL_MAX: Final = 21
 """The number of characters that fit above the last column of the projector view."""

@@ -48,7 +48,7 @@ class BrokerRestart(NamedTuple):
     """The process that the restart replaces."""
 
 
-Restarts = Mapping[int, BrokerRestart]
+type Restarts = Mapping[int, BrokerRestart]
 
 
 class RestartProgress(NamedTuple):

@@ -18,7 +18,7 @@ CHANGES_MAX: Final = 20
 END, HIGH_WATERMARK = 1, 2
 """Positions in a `LogSample`."""
 
-Dated = tuple[int, t.Statement]
+type Dated = tuple[int, t.Statement]
 
 
 def has_writers(values: Mapping[str, Any]) -> bool:

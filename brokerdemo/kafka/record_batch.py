@@ -21,7 +21,7 @@ from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.frames import put_varint, read_varint
 from brokerdemo.kafka.schema import INT64_MAX
 
-Buffer = bytes | bytearray | memoryview
+type Buffer = bytes | bytearray | memoryview
 
 MAGIC = 2
 NO_PRODUCER_ID = -1

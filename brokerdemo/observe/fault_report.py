@@ -383,4 +383,4 @@ class FaultReport(FaultIdentity, TargetReport, FailoverReport, ClientReport, Fau
     """For a triggered request fault only: the `seq` of the last event before the fault."""
 
 
-MemberReport = FaultReport | StopReport
+type MemberReport = FaultReport | StopReport

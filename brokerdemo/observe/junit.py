@@ -6,8 +6,8 @@ from xml.etree import ElementTree
 
 from brokerdemo.common.visible_text import visible_lines
 
-CaseResult = Literal["", "failure", "skipped", "error"]
-Total = Literal["time", "tests", "failures", "errors", "skipped"]
+type CaseResult = Literal["", "failure", "skipped", "error"]
+type Total = Literal["time", "tests", "failures", "errors", "skipped"]
 
 
 class Case(NamedTuple):

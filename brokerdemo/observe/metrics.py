@@ -20,9 +20,9 @@ from brokerdemo.observe.model.updates.dispatch import apply_event
 from brokerdemo.observe.statements import measurements, wording
 
 Kind = Literal["ms", "count", "rate"]
-Value = float | str
+type Value = float | str
 """The value of a metric, or a string that says why it has none."""
-Assignment = Mapping[str, tuple[int | None, int]]
+type Assignment = Mapping[str, tuple[int | None, int]]
 """The leader and the leader epoch of each partition, keyed by `topic/number`."""
 
 

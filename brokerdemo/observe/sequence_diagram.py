@@ -19,7 +19,7 @@ from html import escape
 from brokerdemo.common.visible_text import visible_line
 from brokerdemo.observe.waterfall import cut
 
-Paint = Callable[[str, str], str]
+type Paint = Callable[[str, str], str]
 
 
 class Kind(Enum):

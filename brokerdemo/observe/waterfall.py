@@ -17,7 +17,7 @@ from brokerdemo.observe.statements.wording import say
 from brokerdemo.observe.timeline import Line, Timeline, role_of, stamp_of
 lazy from brokerdemo.faults.kinds import FoundDamage, kind_of
 
-Paint = Callable[[str, str], str]
+type Paint = Callable[[str, str], str]
 """A function that colours a text for a role: good, bad, warn, accent, strong, dim, or empty for none."""
 MARGIN = "  "
 STAMP_W, LABEL_W = 10, 11

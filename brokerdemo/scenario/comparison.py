@@ -14,7 +14,7 @@ from brokerdemo.scenario.intervals import Estimate, ratio_of
 from brokerdemo.scenario.run import Run
 from brokerdemo.scenario.thresholds import Threshold, ThresholdVerdict, missing_note, number
 
-Pairs = Sequence[tuple[Run, Run]]
+type Pairs = Sequence[tuple[Run, Run]]
 """Each run, with the baseline's run of the same number."""
 PAIRS_MIN: Final = 8
 """Fewer pairs give no interval, however clear they are."""

@@ -30,7 +30,7 @@ from brokerdemo.testing.judge.verdict import parse_accepted
 from coordination.text_files import TextFileError, read_text
 lazy from brokerdemo.testing.harness.control.cluster import Cluster
 
-Story = Callable[Concatenate["Cluster", ...], Awaitable[None]]
+type Story = Callable[Concatenate[Cluster, ...], Awaitable[None]]
 TIMEOUT = "2m"
 SCRUB = "scrub"
 """The need for brokers that look for damage in their logs."""

@@ -30,7 +30,7 @@ RUNS_FOR_MEDIAN: Final = 6
 RUNS_FOR_RATIO: Final = 10
 """The default with another checkout."""
 SAVE_EVERY_S: Final = 10.0
-Progress = Callable[[Result, Run], None]
+type Progress = Callable[[Result, Run], None]
 
 
 class Experiment:

@@ -8,7 +8,7 @@ from brokerdemo.observe.statements import measurements
 _REPORTED: Final = ("detected", "controller", "reassigned", "serving")
 STAGES: Final = (*(LABELS.get(stage, stage) for stage in _REPORTED), "writable")
 """Each stage is named after the moment that ends it."""
-Stages = dict[str, float]
+type Stages = dict[str, float]
 """How many milliseconds each of `STAGES` has taken."""
 
 

@@ -15,7 +15,6 @@ from datetime import datetime
 from pathlib import Path
 from typing import Any, Final, Literal
 
-import brokerdemo
 from brokerdemo.cluster.external.drill_report import DrillReport
 from brokerdemo.cluster.replies import Status
 from brokerdemo.common.errors import Code
@@ -26,6 +25,7 @@ from brokerdemo.scenario.declare import Scenario
 from brokerdemo.scenario.run import INTERRUPTED, Kind, Run, Trouble
 from brokerdemo.scenario.thresholds import NoValue, Sample, Threshold, ThresholdVerdict, judge, shown, summary, unit_of
 from brokerdemo.testing.judge.verdict import Verdict
+from brokerdemo.version import version
 from coordination.durable_file import replace_file
 lazy from brokerdemo.scenario.soak import Soak
 
@@ -308,7 +308,7 @@ def environment_of(scenario: Scenario) -> dict[str, Any]:
         "load_before": machine_load(),
         "python": platform.python_version(),
         "system": platform.platform(),
-        "brokerdemo": brokerdemo.__version__,
+        "brokerdemo": version(),
         "began": f"{datetime.now():%Y-%m-%d %H:%M}",
         "brokers": scenario.brokers,
         "topics": scenario.topic_flags,

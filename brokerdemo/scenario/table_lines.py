@@ -6,7 +6,7 @@ from typing import Final
 from brokerdemo.scenario.failover_stages import STAGES, Stages
 from brokerdemo.scenario.table import Column, Table
 
-Paint = Callable[[str, str], str]
+type Paint = Callable[[str, str], str]
 _GLYPHS: Final = {True: "░▒▓█·", False: ":+=#."}
 """A character for each stage, with and without Unicode."""
 _ROLES: Final = {"passed": "good", "failed": "bad", "not judged": "warn", "could not run": "bad", "stopped": "warn"}

@@ -25,7 +25,7 @@ from brokerdemo.testing.harness.control.cluster_arguments import FIELDS, reason_
 lazy from brokerdemo.broker.settings.assignments import as_texts, shown_settings
 lazy from brokerdemo.scenario.declare import Scenario
 
-Axes = Mapping[str, Sequence[Any]]
+type Axes = Mapping[str, Sequence[Any]]
 """The values for each name that is varied."""
 
 VARIANTS_MAX: Final = 100

@@ -54,7 +54,7 @@ METADATA_WITHIN_S = 0.01
 # How long a new controller leaves the CPU to the leaders that it has elected, before it reads everything.
 TAKE_OVER_S = 0.03
 
-Decide = Callable[[ControllerView, int], Plan]
+type Decide = Callable[[ControllerView, int], Plan]
 """`Controller.step` or `Controller.elect`."""
 
 

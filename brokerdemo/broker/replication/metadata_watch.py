@@ -30,7 +30,7 @@ from brokerdemo.broker.znodes import Master, PartitionState, Topic, Worker
 STEPS_PER_TURN = 100
 UNREAD = Topic("")
 
-StateRead = Callable[[str, int, PartitionState, int], None]
+type StateRead = Callable[[str, int, PartitionState, int], None]
 
 
 class MetadataWatch:

@@ -24,8 +24,8 @@ from brokerdemo.common.redaction import is_plain, shown_value
 from brokerdemo.kafka.api.configs import ConfigType
 from brokerdemo.kafka.schema import INT32_MAX, INT64_MAX
 
-Value = str | int | float | bool
-Values = Mapping[str, Value]
+type Value = str | int | float | bool
+type Values = Mapping[str, Value]
 """Validated values, by setting name."""
 
 CLUSTER, BROKER, TOPIC, GROUP = "cluster", "broker", "topic", "group"

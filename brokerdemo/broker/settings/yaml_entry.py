@@ -12,7 +12,7 @@ import yaml
 
 from brokerdemo.broker.settings.names import NAME, is_variable, reference_to
 
-Item = tuple[str, str] | str
+type Item = tuple[str, str] | str
 """A name and its value, or a line such as `KEY=VALUE` that may have further settings."""
 
 _DEPTH_MAX = 8

@@ -23,7 +23,7 @@ from typing import Final, Literal
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.observe.broker_stops import StopAction
 
-CommandName = Literal[StopAction, "resume"]
+type CommandName = Literal[StopAction, "resume"]
 
 PAUSED_AFTER_S: Final = 0.5
 """A broker that was meant to be paused counts as paused after this much silence."""

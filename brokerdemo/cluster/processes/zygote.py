@@ -25,14 +25,23 @@ import traceback
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, NoReturn
+lazy import ctypes
 
+import coordination.__main__
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.processes.host import open_pidfd
 from brokerdemo.common.errors import ClusterError
 from brokerdemo.common.suggestions import SELECTION, Selection
-from coordination.__main__ import prepare
 from coordination.faults import disk
 from coordination.faults.sockets import network
+lazy from brokerdemo.broker import main as broker_main
+lazy from brokerdemo.broker.serving import request_interceptor
+lazy from brokerdemo.broker.settings.startup import StartSettings
+lazy from brokerdemo.cluster import supervisor
+lazy from brokerdemo.cluster.prober import main as prober_main
+lazy from brokerdemo.cluster.processes import fault_table, warm_up
+lazy from brokerdemo.cluster.processes.child import MessageSocket
+lazy from brokerdemo.kafka.client import demo_clients
 
 _PR_SET_PDEATHSIG = 1
 CONTINUED_POLL_MS = 50
@@ -44,8 +53,6 @@ def _load() -> dict[str, int]:
     # Garbage collection during imports finds nothing and takes an eighth of the time (measured).
     gc.disable()
     at = {"zygote_started": time.monotonic_ns()}
-    import coordination.__main__
-
     coordination.__main__.preload()
 
     at["server_imported"] = time.monotonic_ns()
@@ -53,8 +60,6 @@ def _load() -> dict[str, int]:
     _ = coordination.connect
     _ = coordination.close_session
     at["client_imported"] = time.monotonic_ns()
-    from brokerdemo.cluster.processes import warm_up
-
     warm_up.run()
     at["all_imported"] = time.monotonic_ns()
     return at
@@ -74,7 +79,7 @@ def initialize() -> dict[str, int]:
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGINT])
     signal.signal(signal.SIGINT, signal.default_int_handler)
-    prepare()
+    coordination.__main__.prepare()
     loaded = _load()
     # Freeze the imported objects: the collector then never writes to them, so children keep sharing their pages.
     gc.freeze()
@@ -135,8 +140,6 @@ def _redirect(log_fd: int) -> None:
 
 class _Zygote:
     def __init__(self, launcher: tuple[int, int], asked: dict[str, Any], loaded: dict[str, int]) -> None:
-        from brokerdemo.cluster.processes.child import MessageSocket  # `_load` has imported it
-
         self._pid = os.getpid()
         self._children: set[int] = set()
         self._stopped: set[int] = set()
@@ -173,8 +176,6 @@ class _Zygote:
         *own, faults = fds
 
         def run() -> int:
-            from brokerdemo.cluster.processes import fault_table
-
             network.dial_as(message["name"])
             fault_table.follow(faults, FAULTS, on_end=lambda: os._exit(1))
             return _KINDS[message["kind"]](message["options"], own)
@@ -261,8 +262,6 @@ def _die_with_parent(parent: int) -> None:
     """Ask the kernel to kill this process when the zygote exits (Linux only)."""
     if not sys.platform.startswith("linux"):
         return
-    import ctypes
-
     # If a sandbox refuses this, the process still exits when its channel closes, as on macOS.
     ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, int(signal.SIGKILL), 0, 0, 0)
     if os.getppid() != parent:
@@ -273,44 +272,31 @@ def _die_with_parent(parent: int) -> None:
 
 
 def _supervisor(args: dict[str, Any], zygote: socket.socket, launcher: tuple[int, int]) -> int:
-    from brokerdemo.cluster import supervisor
-
     return supervisor.main(args, zygote, launcher)
 
 
 def _broker(options: dict[str, Any], fds: list[int]) -> int:
-    from brokerdemo.broker import main as broker_main
-    from brokerdemo.broker.settings.startup import StartSettings
-
     channel, *ack_table = fds
     return broker_main.run(StartSettings(**options, channel_fd=channel), ack_table_fd=next(iter(ack_table), None))
 
 
 def _coordination_server(options: dict[str, Any], fds: list[int]) -> int:
-    import coordination.__main__
-
     (ready,) = fds
     told = ["--ready-fd", str(ready), "--log-fd", str(os.dup(ready))]  # the server closes the first one
     return coordination.__main__.main([*options["argv"], *told])
 
 
 def _prober(options: dict[str, Any], fds: list[int]) -> int:
-    from brokerdemo.cluster.prober.main import ProberOptions, run
-
     (channel,) = fds
-    return run(ProberOptions(**options, channel_fd=channel))
+    return prober_main.run(prober_main.ProberOptions(**options, channel_fd=channel))
 
 
 def _demo_client(options: dict[str, Any], fds: list[int]) -> int:
-    from brokerdemo.kafka.client.demo_clients import DemoOptions, run
-
     (channel,) = fds
-    return run(DemoOptions(**options, channel_fd=channel))
+    return demo_clients.run(demo_clients.DemoOptions(**options, channel_fd=channel))
 
 
 def _apply_request_faults(rules: Any) -> None:
-    from brokerdemo.broker.serving import request_interceptor  # `_load` has imported it
-
     request_interceptor.apply(rules)
 
 

@@ -104,7 +104,7 @@ class Reset(NamedTuple):
     new_offset: int
 
 
-Action = AskMetadata | AskOffsets | Fetch | Reset
+type Action = AskMetadata | AskOffsets | Fetch | Reset
 
 
 @dataclass(slots=True, eq=False)

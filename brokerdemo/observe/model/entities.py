@@ -13,7 +13,7 @@ lazy from brokerdemo.common.event_types import BaseEvent, Controller, PartitionS
 NO_LEADER: Final = -1
 UNKNOWN_EPOCH: Final = -1
 BrokerState = Literal["live", "suspect", "paused", "dead"]
-ServerRole = Literal["looking", "leader", "follower", "observer"]
+type ServerRole = Literal["looking", "leader", "follower", "observer"]
 
 
 class Process(Enum):

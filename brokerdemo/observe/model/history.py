@@ -33,7 +33,7 @@ class Occurrence(NamedTuple):
     evidence: BaseEvent
 
 
-Entry = Change | OutageChange | Stall | Occurrence
+type Entry = Change | OutageChange | Stall | Occurrence
 
 
 def time_of(entry: Entry) -> int:

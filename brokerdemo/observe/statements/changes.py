@@ -41,7 +41,7 @@ _PROCESS_STEPS: Final = {
 _OPPOSITES: Final = {ReplicaStep.LEFT_ISR: ReplicaStep.JOINED_ISR, ReplicaStep.REMOVED: ReplicaStep.ADDED}
 _OF_PARTITIONS: Final = (t.LeaderChanged, t.ReplicaChanged, t.Truncated, t.WritesChanged)
 
-Listed = t.Change | t.Rebalanced | t.SlowWrites
+type Listed = t.Change | t.Rebalanced | t.SlowWrites
 
 
 class Observed(NamedTuple):

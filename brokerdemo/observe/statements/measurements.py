@@ -18,7 +18,7 @@ lazy from brokerdemo.faults.kinds import Exit, PowerCut, is_znode_deletion, kind
 BUSY: Final = 2
 """The load average per CPU above which the measured times say more about the machine than about the cluster."""
 
-Reports = Sequence[MemberReport]
+type Reports = Sequence[MemberReport]
 
 
 def faults_among(reports: Reports) -> list[FaultReport]:

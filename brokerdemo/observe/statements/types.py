@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from brokerdemo.common.event_types import Action, GivenUp, OutageEffect
     from brokerdemo.common.samples import SilenceState
 
-Names = tuple[str, ...]
+type Names = tuple[str, ...]
 type Processes = tuple[int | str, ...]
 
 # --- changes that were observed

@@ -245,6 +245,6 @@ import brokerdemo.broker.main, brokerdemo.cluster.prober.main, brokerdemo.cluste
 from brokerdemo.kafka.api.fetch import FETCH, FetchRequest
 FETCH.write_request(FETCH.sent_version, FetchRequest(max_wait_ms=0, min_bytes=0, topics=[]), [])
 socket.getaddrinfo("127.0.0.1", 0)
-print(bool(brokerdemo.__version__))
+print(bool(brokerdemo.version.version()))
 """
     assert subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout == "True\n"

@@ -28,7 +28,6 @@ Kafka counterpart: PartitionLeaderElectionAlgorithms and PartitionStateMachine.
 from collections.abc import Mapping
 from collections.abc import Set as AbstractSet
 from dataclasses import replace
-from types import MappingProxyType
 
 from brokerdemo.broker.core.controller import log_recovery
 from brokerdemo.broker.znodes import NEVER_A_MEMBER, NO_LEADER, Handover, PartitionState, Repair, ReplicaAssignment
@@ -82,7 +81,7 @@ def next_state(
     controller_epoch: int,
     return_to_preferred: bool,
     stopping: AbstractSet[int] = frozenset(),
-    intact_since: Mapping[int, int] = MappingProxyType({}),
+    intact_since: Mapping[int, int] = frozendict(),
     unclean: bool = False,
     forced: bool = False,
     is_internal: bool = False,

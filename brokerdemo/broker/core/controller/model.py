@@ -78,8 +78,8 @@ class TopicView:
         return frozenset[int]().union(*self.targets)
 
 
-Topics = Mapping[str, TopicView]
-Targets = Mapping[PartitionKey, tuple[int, ...]]
+type Topics = Mapping[str, TopicView]
+type Targets = Mapping[PartitionKey, tuple[int, ...]]
 """The replicas of each partition, the preferred leader first."""
 
 
@@ -241,7 +241,7 @@ class Delete:
     version: int = ANY_VERSION
 
 
-Operation = Check | Create | Set | Delete
+type Operation = Check | Create | Set | Delete
 
 
 type Fact = ControllerEvent | IsrChanged | ConfigRejected

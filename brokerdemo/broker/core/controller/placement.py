@@ -33,14 +33,14 @@ from brokerdemo.broker.core.controller.successors import Loads as Loads
 from brokerdemo.common.internal_topics import OWN_TOPICS
 from brokerdemo.common.topic_partition import PartitionKey
 
-Assignments = Mapping[PartitionKey, Sequence[int]]
+type Assignments = Mapping[PartitionKey, Sequence[int]]
 
 
 class Vacancy:
     """A position in a partition's list of replicas that needs a broker."""
 
 
-Positions = tuple[int | Vacancy, ...]
+type Positions = tuple[int | Vacancy, ...]
 
 
 @dataclass(frozen=True, slots=True)

@@ -72,7 +72,7 @@ class Layout(NamedTuple):
     keeps_order: bool = False
 
 
-Step = tuple[Layout, int, int]
+type Step = tuple[Layout, int, int]
 """A partition's layout, one of its followers, and the broker that takes the place of that follower."""
 
 

@@ -122,7 +122,7 @@ class DataLoss(NamedTuple):
 
 NO_DATA_LOSS = DataLoss()
 
-Reply = Callable[[ErrorCode, Producer], None]
+type Reply = Callable[[ErrorCode, Producer], None]
 """A callback that sends the response to one request. Only InitProducerId and EndTxn use the `Producer` argument."""
 
 

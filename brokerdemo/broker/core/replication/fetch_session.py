@@ -24,7 +24,7 @@ from brokerdemo.kafka.api.fetch import (
 )
 from brokerdemo.kafka.errors import ErrorCode, KafkaError, ProtocolError
 
-Key = tuple[bytes, int]  # topic id and partition
+type Key = tuple[bytes, int]  # topic id and partition
 
 NEW_SESSION, NO_SESSION = 0, -1  # the session epochs of full (non-incremental) requests
 EPOCH_MAX = (1 << 31) - 1

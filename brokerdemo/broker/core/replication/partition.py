@@ -46,7 +46,7 @@ FIRST_FETCH_GRACE = 5  # times replica.lag.time.max.ms
 REPORTED_EPOCHS_MAX = 10  # in a log end report, which must keep the state znode small
 NOT_ASSIGNED = ReplicaAssignment(())
 
-Acknowledge = Callable[[ErrorCode], None]
+type Acknowledge = Callable[[ErrorCode], None]
 """A callback for an append with acks=all. It is called once: with NONE when the records are committed, or an error."""
 
 

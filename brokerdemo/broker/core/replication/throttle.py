@@ -39,7 +39,7 @@ class Limit(NamedTuple):
     rate: int
 
 
-Limits = tuple[Limit, ...]
+type Limits = tuple[Limit, ...]
 
 
 class RateLimiter:

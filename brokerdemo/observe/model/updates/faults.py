@@ -1,6 +1,6 @@
 """Applies faults and stops: what they do to processes, and which brokers fall silent."""
 
-from typing import Final
+from typing import Final, assert_never
 
 from brokerdemo.common import event_types as ev
 from brokerdemo.common.durations import NS_PER_MS
@@ -29,6 +29,8 @@ def apply(step: Transition, event: FaultEvent) -> None:
             _on_resumed(step, event["broker"])
             if not step.state.is_isolated(event["broker"]):
                 step.update_broker(event["broker"], silence=None)
+        case _:
+            assert_never(event)
 
 
 def _on_fault_injected(step: Transition, event: ev.FaultInjected) -> None:

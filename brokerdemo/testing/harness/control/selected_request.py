@@ -36,7 +36,7 @@ class RuleOwner(Protocol):
     async def _disarm(self, fault: RequestFault) -> None: ...
 
 
-Blocking = Callable[[Callable[[], Awaitable[Any]]], Any]
+type Blocking = Callable[[Callable[[], Awaitable[Any]]], Any]
 """A function that runs an async function to completion, for use in synchronous tests."""
 
 

@@ -34,8 +34,8 @@ _FRAME_BYTES_MAX = 64 << 20
 _CONNECT_WITHIN_S = 2
 _EXPIRE_WITHIN_S = 60
 
-Hook = Callable[[Call], Awaitable[None]]
-_Connect = Callable[[], Awaitable[trio.SocketStream]]
+type Hook = Callable[[Call], Awaitable[None]]
+type _Connect = Callable[[], Awaitable[trio.SocketStream]]
 
 
 class Lose(Exception):

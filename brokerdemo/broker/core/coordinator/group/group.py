@@ -25,7 +25,7 @@ from brokerdemo.kafka.errors import ErrorCode
 MEMBER_ID_REQUIRED_SINCE = 4  # the first JoinGroup version in which a new member requests an id before joining
 
 
-Respond = Callable[[Any], None]
+type Respond = Callable[[Any], None]
 """A callback that sends the response to one request."""
 
 

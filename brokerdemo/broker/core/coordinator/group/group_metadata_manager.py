@@ -25,8 +25,8 @@ from brokerdemo.broker.core.coordinator.group.records import (
 from brokerdemo.broker.core.coordinator.records import StoredState
 from brokerdemo.kafka.errors import ErrorCode, KafkaError, ProtocolError
 
-AnyGroup = Group[Any]
-GroupRecord = tuple[Key, Any, int]
+type AnyGroup = Group[Any]
+type GroupRecord = tuple[Key, Any, int]
 """A decoded group record: key, value and timestamp."""
 
 

@@ -129,9 +129,9 @@ class ClassicMember:
         )
 
 
-TopicIdPartition = tuple[bytes, int]
+type TopicIdPartition = tuple[bytes, int]
 """A partition, identified by topic id and partition number."""
-Partitions = frozenset[TopicIdPartition]
+type Partitions = frozenset[TopicIdPartition]
 NO_PARTITIONS: Partitions = frozenset()
 
 

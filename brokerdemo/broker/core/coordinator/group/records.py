@@ -199,7 +199,7 @@ class ConsumerGroupRegularExpressionValue:
     timestamp: Int64
 
 
-Key = (
+type Key = (
     OffsetKey
     | GroupKey
     | ConsumerGroupMetadataKey
@@ -210,7 +210,7 @@ Key = (
     | ConsumerGroupCurrentMemberAssignmentKey
     | ConsumerGroupRegularExpressionKey
 )
-Changes = list[tuple[Key, Any]]
+type Changes = list[tuple[Key, Any]]
 """Record keys with their new values. A value of None is a tombstone."""
 
 _FORMAT = RecordFormat(

@@ -21,8 +21,8 @@ REPEATS_MAX = 1000  # as in RE2
 STATES_MAX = 50_000
 _CACHED_STATES_MAX = 200_000
 
-Characters = frozenset[str]
-Assertion = Callable[[str, str], bool]
+type Characters = frozenset[str]
+type Assertion = Callable[[str, str], bool]
 """Tests the characters before and after a position. At either end of the name the character is empty."""
 
 
@@ -44,7 +44,7 @@ class Repeat(NamedTuple):
     most: int | None
 
 
-Node = Characters | Assertion | Sequence | Choice | Repeat
+type Node = Characters | Assertion | Sequence | Choice | Repeat
 
 _ASCII = frozenset(map(chr, range(128)))
 _WORD = frozenset(string.ascii_letters + string.digits + "_")
