@@ -15,8 +15,9 @@ from brokerdemo.testing.judge.verdict import parse_accepted
 lazy from brokerdemo.cli import scenario_run
 lazy from brokerdemo.cluster.external import dry_run
 lazy from brokerdemo.cluster.external.commands import ExternalOptions
-lazy from brokerdemo.scenario import declare, external_run, runner
-lazy from brokerdemo.scenario.declare import Scenario, find
+lazy from brokerdemo.scenario import declare, discovery, external_run, runner
+lazy from brokerdemo.scenario.declare import Scenario
+lazy from brokerdemo.scenario.discovery import find
 lazy from brokerdemo.scenario.variants import parse_flags, variants_of
 
 
@@ -47,9 +48,9 @@ def add(app: typer.Typer) -> None:
 def list_(as_json: opt.Json = False) -> None:
     """List the built-in scenarios and those in ./scenarios."""
     scenarios: list[Scenario] = []
-    for path in declare.files():
+    for path in discovery.files():
         try:
-            scenarios += declare.load_file(path)
+            scenarios += discovery.load_file(path)
         except ClusterError as error:
             # One broken file must not hide the others.
             screen.warn(f"{error.what}: {error.why}")
@@ -279,7 +280,7 @@ def run(
         budget_ms=opt.duration_ms(experiment.budget, "--budget") or 0,
         for_ms=for_ms,
     )
-    scenarios = [scenario for name in names for scenario in declare.find(name)]
+    scenarios = [scenario for name in names for scenario in discovery.find(name)]
     running = "--on" if on else "--bootstrap" if bootstrap else ""
     if running:
         external_options.refuse_for_running_cluster(running, kafka_version=kafka_version, like_kafka=like_kafka)

@@ -17,7 +17,7 @@ from brokerdemo.cluster.external.supervisor import DrillInterrupted
 from brokerdemo.common.durations import clock, format_ms
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.plurals import plural
-from brokerdemo.scenario import declare, exports, picture, report, table_lines
+from brokerdemo.scenario import discovery, exports, picture, report, table_lines
 from brokerdemo.scenario.declare import Scenario
 from brokerdemo.scenario.experiment import Experiment
 from brokerdemo.scenario.result import Result, worst_of
@@ -258,7 +258,7 @@ class _Output:
 def _rerun_words(result: Result, wanted: RunOptions) -> Iterator[object]:
     """Yield the arguments that repeat a failed result: its first failed run, or all runs if a threshold has failed."""
     scenario = result.scenario
-    yield from (declare.selector_of(scenario), "--seed", result.seed)
+    yield from (discovery.selector_of(scenario), "--seed", result.seed)
     failed = [run.number for run in result.runs if run.trouble]
     if wanted.for_ms:
         yield from ("--for", format_ms(wanted.for_ms))

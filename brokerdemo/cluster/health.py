@@ -2,8 +2,7 @@
 
 from collections.abc import Collection, Iterable, Iterator, Sequence
 
-from brokerdemo.cluster.status_model import as_model as as_model
-from brokerdemo.cluster.status_model import removed_brokers, topics_as_model
+from brokerdemo.cluster.status_model import as_model, removed_brokers, topics_as_model
 from brokerdemo.common.events import JSON, in_display_order, partition_name
 from brokerdemo.common.plurals import some
 from brokerdemo.common.process_names import processes_name

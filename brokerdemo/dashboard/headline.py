@@ -6,6 +6,7 @@ from typing import Final, TypedDict
 
 from brokerdemo.cluster import health
 from brokerdemo.cluster.replies import Status
+from brokerdemo.cluster.status_model import as_model
 from brokerdemo.common.durations import NS_PER_MS
 from brokerdemo.common.plurals import plural
 from brokerdemo.dashboard.captions import title_of
@@ -117,7 +118,7 @@ def select(
     values: Values, status: Status, current: Sequence[t.Statement] = (), restart: RestartProgress | None = None
 ) -> tuple[t.Statement | RestartProgress, list[t.Condition]]:
     """Return the statement for the title, and the conditions below it. Users' producers displace the prober."""
-    model, total = health.as_model(status), len(health.partitions_of(status["topics"]))
+    model, total = as_model(status), len(health.partitions_of(status["topics"]))
     lags = conditions.under_replicated(model)
     # A removed broker has no column. Like `status`, the page says that it still has replicas instead.
     behind = (lag._replace(brokers=tuple(sorted(set(lag.brokers) - model.removed))) for lag in lags)

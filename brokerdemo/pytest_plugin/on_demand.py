@@ -8,7 +8,7 @@ lazy from brokerdemo.pytest_plugin import exploration as exploration
 lazy from brokerdemo.pytest_plugin.certify_fixture import Certify as Certify
 lazy from brokerdemo.pytest_plugin.lifecycle import Lifecycle as Lifecycle
 lazy from brokerdemo.pytest_plugin.scenario_items import ScenarioFile as ScenarioFile
-lazy from brokerdemo.scenario.declare import is_scenario_file as is_scenario_file
+lazy from brokerdemo.scenario.discovery import is_scenario_file as is_scenario_file
 lazy from brokerdemo.testing.harness.fixtures.synchronous_cluster import Brokers as Brokers
 lazy from brokerdemo.testing.judge.result import Result as Result
 lazy from brokerdemo.testing.judge.result import qualifications as qualifications

@@ -11,7 +11,8 @@ from brokerdemo.common.errors import ClusterError
 from brokerdemo.common.visible_text import visible_lines
 from brokerdemo.pytest_plugin import summary
 from brokerdemo.pytest_plugin.session import external_options, suite_choices
-from brokerdemo.scenario.declare import Scenario, load_file
+from brokerdemo.scenario.declare import Scenario
+from brokerdemo.scenario.discovery import load_file
 from brokerdemo.scenario.variants import variants_of
 lazy from brokerdemo.cluster.external import drill_report
 lazy from brokerdemo.scenario import experiment, report, runner

@@ -18,7 +18,8 @@ from typing import Final
 import brokerdemo
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.observe.metrics import BUILT_IN
-from brokerdemo.scenario.declare import BUILT_IN_PLACES, Scenario
+from brokerdemo.scenario.declare import Scenario
+from brokerdemo.scenario.discovery import BUILT_IN_PLACES
 from brokerdemo.scenario.run import INTERRUPTED, Run, Trouble
 from brokerdemo.scenario.runner import CLEAN_UP_WITHIN_S, Runner, RunOptions
 

@@ -8,7 +8,7 @@ import pytest
 from bench import differences, growth, idle, latency, like_kafka, many_partitions, request_costs
 from brokerdemo.broker.serving.connection import HANDLERS
 from brokerdemo.scenario import experiment
-from brokerdemo.scenario.declare import load_file
+from brokerdemo.scenario.discovery import load_file
 from brokerdemo.scenario.runner import RunOptions
 from brokerdemo.scenario.variants import variants_of
 

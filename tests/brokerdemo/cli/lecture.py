@@ -19,6 +19,7 @@ import pytest
 
 from brokerdemo.cluster import health, state_dir
 from brokerdemo.cluster.control_socket.client import ControlClient
+from brokerdemo.cluster.status_model import as_model
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.dashboard.headline import headline
 from brokerdemo.dashboard.recording import Recording
@@ -129,7 +130,7 @@ class Lecture:
     def _is_healthy(self) -> bool:
         status, now = self._client.call("status"), time.monotonic()
         is_written = all(now - max(self.witness.acks(name), default=0) < LATE_S for name in self.witness.partitions)
-        is_in_sync = not health.under_replicated(status) and not conditions.moving(health.as_model(status))
+        is_in_sync = not health.under_replicated(status) and not conditions.moving(as_model(status))
         return is_written and not health.problems(status) and is_in_sync
 
     def step(self, command: str, pause_s: float) -> None:
@@ -203,7 +204,7 @@ class Lecture:
             "events", lambda message: self._recording.apply(message["event"]), since=self._recording.last_seq
         )
         status, page = self.status, self._recording.values
-        state = health.as_model(status)
+        state = as_model(status)
         shown = [*health.unhealthy(status, state), *health.planned(status, state), *health.stalled(status)]
         shown += [*conditions.under_replicated(state), *health.on_removed_brokers(state, state.removed)]
         incidents = {name: self._client.call("incident", fault=name) for name in reports}

@@ -4,7 +4,8 @@ from typing import Any
 
 import pytest
 
-from brokerdemo.cluster.health import as_model, returning_brokers
+from brokerdemo.cluster.health import returning_brokers
+from brokerdemo.cluster.status_model import as_model
 from brokerdemo.observe.model.entities import ScheduledMoves, Server
 from brokerdemo.observe.model.outages import cause_of, is_replicated
 from brokerdemo.observe.model.reports import outages_json

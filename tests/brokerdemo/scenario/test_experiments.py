@@ -10,7 +10,7 @@ import pytest
 from markdown_it import MarkdownIt
 
 from brokerdemo.scenario import experiment, picture, runner
-from brokerdemo.scenario.declare import load_file
+from brokerdemo.scenario.discovery import load_file
 from brokerdemo.scenario.run import Trouble
 from brokerdemo.scenario.variants import variants_of
 from tests.brokerdemo.cli.conftest import FAULT, cli, home  # noqa: F401 (fixtures)

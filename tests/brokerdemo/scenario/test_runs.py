@@ -19,7 +19,8 @@ from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket.client import ControlClient
 from brokerdemo.cluster.up_options import TopicSpec, UpOptions
 from brokerdemo.common.errors import Code
-from brokerdemo.scenario.declare import find, load_file, scenario
+from brokerdemo.scenario.declare import scenario
+from brokerdemo.scenario.discovery import find, load_file
 from brokerdemo.scenario.thresholds import ThresholdError
 from brokerdemo.testing.harness.control.fresh_cluster import fresh_cluster
 

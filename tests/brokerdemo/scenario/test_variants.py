@@ -5,7 +5,8 @@ from typing import Literal
 import pytest
 
 from brokerdemo.common.errors import ClusterError
-from brokerdemo.scenario.declare import find, load_file, scenario
+from brokerdemo.scenario.declare import scenario
+from brokerdemo.scenario.discovery import find, load_file
 from brokerdemo.scenario.external_run import split_thresholds
 from brokerdemo.scenario.variants import parse_flags, variants_of
 

@@ -6,7 +6,8 @@ import pytest
 
 from brokerdemo.cluster.external.commands import ExternalOptions
 from brokerdemo.cluster.external.requirements import why_impossible
-from brokerdemo.scenario.declare import load_file, scenario
+from brokerdemo.scenario.declare import scenario
+from brokerdemo.scenario.discovery import load_file
 
 SCENARIOS = {path.stem: path for path in (Path(__file__).parents[4] / "scenarios").glob("*.py")}
 KILL_AND_RESTART = ExternalOptions(bootstrap="a:1", kill="k {broker}", restart="r {broker}")
