@@ -15,10 +15,9 @@ from brokerdemo.cli.report_files import write_report
 from brokerdemo.cli.up_settings import Setting, command_line_option, parse_fields, warn_of_ignored_settings
 from brokerdemo.cluster.up_options import UpOptions, by_precedence
 from brokerdemo.common.errors import ClusterError, Code
-from brokerdemo.common.redaction import shown_command
 from brokerdemo.testing.judge.verdict import ACCEPTABLE, Verdict
 lazy from brokerdemo.testing.harness.programs.feed import Feed
-lazy from brokerdemo.testing.harness.programs.program import parse_command, uses_our_python
+lazy from brokerdemo.testing.harness.programs.program import parse_command
 
 COMMAND = typer.Argument(
     metavar="'COMMAND ...'",
@@ -100,12 +99,9 @@ class ListenerFlags(NamedTuple):
 
 
 def check_commands(command: str, *others: str) -> None:
-    """Raise ClusterError (usage) if a command cannot be parsed, and warn if `python` would be uvx's interpreter."""
+    """Raise ClusterError (usage) if a command cannot be parsed."""
     for line in filter(None, [command or " ", *others]):
         parse_command(line)
-        if uses_our_python(line):
-            shown = shown_command(line)
-            screen.warn(f"`python` is the interpreter that uvx made for brokerdemo, without your packages: {shown}")
 
 
 @contextmanager

@@ -6,9 +6,7 @@ The group is also terminated if this process dies.
 import os
 import re
 import shlex
-import shutil
 import signal
-import sys
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
@@ -59,8 +57,7 @@ class Program:
         self._line = command.replace(BOOTSTRAP, bootstrap)
         parse_command(self._line)
         self._rewrite = rewrite
-        own = {BOOTSTRAP_VARIABLE: bootstrap, "PATH": search_path()}
-        self._environment = {**os.environ, **own, **(environment or {})}
+        self._environment = {**os.environ, BOOTSTRAP_VARIABLE: bootstrap, **(environment or {})}
         self._directory = directory
         self._output = output
         self._output_start = 0
@@ -197,22 +194,6 @@ def client_variables(settings: Mapping[str, str]) -> dict[str, str]:
     environment = {"KAFKA_" + name.upper().replace(".", "_"): value for name, value in settings.items()}
     environment["SPRING_KAFKA_BOOTSTRAP_SERVERS"] = settings["bootstrap.servers"]  # Spring Boot's default is port 9092
     return environment
-
-
-def search_path() -> str:
-    """Return $PATH for a program. uvx puts its temporary environment first, which would hide the user's `python`."""
-    return os.pathsep.join(sorted(os.get_exec_path(), key=_is_of_uvx))
-
-
-def _is_of_uvx(directory: str) -> bool:
-    prefix = Path(sys.prefix).resolve()
-    return prefix.parent.name.startswith("archive-v") and Path(directory).resolve() == prefix / "bin"
-
-
-def uses_our_python(command: str) -> bool:
-    """Return whether a command runs a bare `python` that only the temporary environment of uvx provides."""
-    paths = (shutil.which(name, path=search_path()) for name in re.findall(r"(?<![\w/.-])python[\d.]*\b", command))
-    return any(path and _is_of_uvx(os.path.dirname(path)) for path in paths)
 
 
 async def run_check(check: Program, within_s: float = CHECK_WITHIN_S, name: str = "the check") -> str:

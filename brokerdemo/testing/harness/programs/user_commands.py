@@ -11,7 +11,7 @@ import trio
 
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.redaction import shown_command, shown_output
-from brokerdemo.testing.harness.programs.program import CHECK_WITHIN_S, parse_command, search_path
+from brokerdemo.testing.harness.programs.program import CHECK_WITHIN_S, parse_command
 from brokerdemo.testing.judge.identifiers import Decode, Message, is_binary
 
 TOPIC_VARIABLE = "BROKERDEMO_TOPIC"
@@ -64,7 +64,7 @@ def decoder(command: str) -> Decode | None:
 
 def _filtered(command: str, topic: str, data: bytes) -> bytes:
     """Return what a command prints for some data on its stdin. Raises SubprocessError and OSError."""
-    environment = {**os.environ, "PATH": search_path(), TOPIC_VARIABLE: topic}
+    environment = {**os.environ, TOPIC_VARIABLE: topic}
     try:
         done = subprocess.run(
             parse_command(command), input=data, capture_output=True, env=environment, timeout=CHECK_WITHIN_S
