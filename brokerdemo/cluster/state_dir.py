@@ -75,10 +75,6 @@ class StateDir:
     def supervisor_log(self) -> Path:
         return self.state_dir / "supervisor.log"
 
-    @property
-    def runs(self) -> Path:
-        return self.state_dir / "runs"
-
     def broker_dir(self, broker: int) -> Path:
         """Return the directory for a broker's logs. Without `--data`, it also contains the broker's data."""
         return self.state_dir / "brokers" / str(broker)

@@ -147,7 +147,6 @@ class UnknownTargetError(ClusterError):
         listed = [name for name in names if ":" not in name][:20] + partitions[:2]
         shown = ", ".join(listed) + (", ..." if len(listed) < len(names) else "")
         super().__init__(Code.NOT_FOUND, what, f"valid targets: {shown}" if names else "", suggest("status"))
-        self.valid = names
 
 
 class VacantRoleError(UnknownTargetError):

@@ -60,7 +60,7 @@ def of_result(result: Result, *, has_picture: bool = False) -> str:
     )
 
 
-def of_experiment(results: Sequence[Result], *, has_picture: bool) -> str:
+def of_experiment(results: Sequence[Result]) -> str:
     """Return the report of several results. It replays the worst run of each, and links to their own reports."""
     ours = [result for result in results if not result.checkout]
     recordings = {
@@ -82,7 +82,7 @@ def of_experiment(results: Sequence[Result], *, has_picture: bool) -> str:
         message="\n".join(f"{result.name}: {message}" for result in results for message in _messages(result)),
         external="bootstrap" in results[0].environment,
         thresholds=thresholds,
-        preface=_summary(results, has_picture),
+        preface=_summary(results, has_picture=True),
     )
 
 

@@ -43,7 +43,7 @@ def finish(directory: Path, results: Sequence[Result]) -> None:
     _write_text(directory / "junit.xml", exports.junit(*results))
     _write_text(directory / "runs.csv", exports.runs_csv(results))
     if len(results) > 1:
-        _write_text(directory / "report.html", html_report.of_experiment(results, has_picture=True))
+        _write_text(directory / "report.html", html_report.of_experiment(results))
     for result in results:
         if not result.checkout:
             page = html_report.of_result(result, has_picture=result.soak is not None)

@@ -331,7 +331,6 @@ class Pipeline:
 
     def _violation(self, connection: Connection, violation: Violation) -> None:
         """Close a connection that violated the protocol, after replying to its earlier requests."""
-        self.counters.protocol_violations += 1
         self._responses.log("protocol_violation", reason=violation.reason, host=connection.host)
         self._responses.close_in_order(connection)
 

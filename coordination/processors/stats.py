@@ -78,7 +78,6 @@ class Counters:
     auth_failed: int = 0
     quota_exceeded: dict[str, int] = field(default_factory=dict)
     """The number of writes rejected by a hard quota, by top-level znode."""
-    protocol_violations: int = 0
     events_sent: int = 0
     """The number of watch events sent."""
     watch_bytes: int = 0

@@ -427,9 +427,6 @@ class MemoryLog:
     def sync(self) -> None:
         pass
 
-    def roll(self) -> None:
-        pass
-
     def truncate(self, after_zxid: int) -> None:
         self.last_zxid = min(self.last_zxid, after_zxid)
 
