@@ -39,6 +39,7 @@ LINUX_ONLY: dict[Any, str] = {
 for module, names in LINUX_ONLY.items():
     for name in names.split():
         vars(module).pop(name, None)
+os.process_cpu_count = os.cpu_count  # as `os` defines it where there is no `sched_getaffinity`
 
 
 def around(owner: Any, name: str) -> Callable[[Any], None]:
