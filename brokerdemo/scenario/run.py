@@ -103,7 +103,7 @@ class Run:
 
     def add_fault(self, fault: FaultReport) -> None:
         self.faults.append(fault)
-        self.fault_kinds[fault["fault"]] = kind_of(fault).group
+        self.fault_kinds[fault["fault"]] = kind_of(fault).group or fault["kind"]  # a restart is in no group
         if stages := stages_of(fault):
             self.stages[fault["fault"]] = stages
 

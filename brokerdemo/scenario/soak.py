@@ -14,7 +14,6 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from brokerdemo.common.durations import NS_PER_MS, NS_PER_S
-from brokerdemo.faults.kinds import kind_of
 from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.observe.model.state import State
 from brokerdemo.scenario.run import Run
@@ -86,7 +85,7 @@ class Soak:
 
     def _period_of(self, run: Run, fault: FaultReport) -> Period:
         ended_ns = fault["t_ns"] + max(fault["healed_ms"] or 0, _outage_ms(run, fault["fault"])) * NS_PER_MS
-        return Period(kind_of(fault).group, self.since_start_s(fault["t_ns"]), self.since_start_s(ended_ns))
+        return Period(run.fault_kinds[fault["fault"]], self.since_start_s(fault["t_ns"]), self.since_start_s(ended_ns))
 
 
 def _outage_ms(run: Run, fault: str) -> float:

@@ -101,6 +101,23 @@ def test_a_soak_stays_on_one_cluster_and_ctrl_c_gives_its_summary(tmp_path, home
     assert [event["seq"] for event in events] == list(range(1, len(events) + 1))
 
 
+RESTART = """
+from brokerdemo.scenario import scenario
+
+@scenario(brokers=1, topics={}, thresholds={"registrations": "count==0"})
+async def mine(cluster):
+    await cluster.restart("coordination")
+"""
+
+
+def test_a_soak_names_a_fault_that_no_threshold_can_select(tmp_path, home):  # noqa: F811
+    (tmp_path / "mine.py").write_text(RESTART)
+    with command(home, tmp_path, "mine.py", "--for", "1s", "--out", "out") as process:
+        output = process.stdout.read()
+    assert ["f1", "restart", "coordination"] in [line.split()[1:4] for line in output.splitlines()]
+    assert ", restart of coordination;" in output
+
+
 LOSS = """
 import confluent_kafka
 from brokerdemo.scenario import scenario
