@@ -83,7 +83,7 @@ def not_repaired(status: Status) -> list[str]:
 
 def way_out_of_damage(partition: str) -> str:
     """Return what is left to do if all replicas of a partition are live, and none has some of its records."""
-    return f"restore the log's files from a backup, or give those records up: {_elect_command([partition])}"
+    return f"restore the damaged .log from a backup, or give those records up: {_elect_command([partition])}"
 
 
 def _of_processes(status: Status, state: State) -> Iterator[t.Condition]:

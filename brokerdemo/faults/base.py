@@ -140,7 +140,8 @@ class FaultKind:
     def from_request(cls, parameters: Mapping[str, Any]) -> Self:
         """Take the parameters from the request `inject`. Raise ClusterError (USAGE) if they are invalid."""
         if unknown := sorted(parameters.keys() - cls.parameters):
-            raise cls._usage(f"{cls.key} takes no {', '.join(unknown)}")
+            names = (f"`{name.removesuffix('_ms').replace('_', '-')}`" for name in unknown)
+            raise cls._usage(f"{cls.key} takes no {', '.join(names)}")
         fault = cls(**parameters)
         fault.check()
         return fault

@@ -172,7 +172,7 @@ class Clusters:
     def clean_up(self, cluster: Lifecycle) -> str:
         """Clean up a cluster after a test, and return an error message or an empty string.
 
-        If the cleanup fails, or the test has removed a broker, the cluster is discarded so that the next test gets a
+        If the cleanup fails, or cannot undo the test's changes, the cluster is discarded so that the next test gets a
         new one, unless a session-scoped fixture uses it.
         With `keep`, the cluster of the first failed test is left untouched for inspection.
         """
@@ -183,7 +183,7 @@ class Clusters:
             self._forget(cluster)
             return ""
         trouble = cluster.clean_up()
-        if (trouble or cluster.has_lost_brokers()) and not cluster.kept:
+        if (trouble or cluster.needs_replacement()) and not cluster.kept:
             self._forget(cluster)
         return trouble
 

@@ -123,14 +123,14 @@ class Lifecycle:
             return _message_of(error)
         return ""
 
-    def has_lost_brokers(self) -> bool:
-        """Return True if the test has removed a broker, which no cleanup can bring back."""
-        return bool(set(self._ids_before) - set(self._aio.brokers))
+    def needs_replacement(self) -> bool:
+        """Return True if the test has removed a broker or left a log damaged, which a cleanup may not undo."""
+        return bool(set(self._ids_before) - set(self._aio.brokers) or self._aio.view.status.get("damaged"))
 
     def _clean_up(self) -> None:
         self.stop_services(keep=self._services_before)
         self.brokers.refresh()
-        if self.has_lost_brokers() and not self.kept:
+        if self.needs_replacement() and not self.kept:
             return  # the cluster is replaced
         if (missing := len(self._ids_before) - len(self._aio.brokers)) > 0:
             self._run(self._aio._resume_everything, wait=False)

@@ -14,6 +14,7 @@ from typing import NamedTuple
 from confluent_kafka import OFFSET_BEGINNING, Consumer, ElectionType, KafkaError, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
+from brokerdemo.broker.storage.checksums import LogSummary
 from brokerdemo.broker.storage.log_directory import LogDirectory
 from brokerdemo.broker.storage.partition_log import LogSettings, PartitionLog
 from brokerdemo.kafka import errors
@@ -64,11 +65,10 @@ def damage_in(directory):
     """Describe the damage that a broker would find if it loaded and read a copy of a log. Return "" if it has none."""
     topic, _, partition = directory.name.rpartition("-")
     with tempfile.TemporaryDirectory() as scratch:
-        copy = shutil.copytree(directory, Path(scratch, directory.name))
-        files = LogDirectory(str(copy), b"")
-        if not (topic_id := files.stored_topic_id()) or not Path(files.summary_path).exists():
+        if (summary := LogSummary.read(LogDirectory(str(directory), b"").summary_path)) is None:
             return "it has no summary"
-        with closing(PartitionLog.open(scratch, topic, int(partition), topic_id, LogSettings())) as log:
+        LogDirectory(str(shutil.copytree(directory, Path(scratch, directory.name))), b"").write_summary(summary)
+        with closing(PartitionLog.open(scratch, topic, int(partition), summary.topic_id, LogSettings())) as log:
             list(log.verify())
             damaged = [*log.facts.rebuilt, *(segment.path for segment in log.damaged_segments)]
     return ", ".join(Path(path).name for path in damaged)

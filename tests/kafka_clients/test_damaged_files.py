@@ -12,7 +12,10 @@ from typing import NamedTuple
 import pytest
 from confluent_kafka import ConsumerGroupTopicPartitions, ElectionType, TopicPartition
 
+from brokerdemo.broker.storage.log_directory import LogDirectory
+from brokerdemo.common.errors import ClusterError
 from brokerdemo.common.internal_topics import OFFSETS_TOPIC, TRANSACTIONS_TOPIC
+from brokerdemo.kafka.api.fetch import FETCH, FetchPartition, FetchRequest, FetchTopic
 from brokerdemo.kafka.client.admin import connected
 from brokerdemo.kafka.record_batch import batches
 from tests.brokerdemo.broker.storage.file_damage import cut, delete, flip_a_bit, write_zeros
@@ -27,6 +30,7 @@ from tests.kafka_clients.damaged_topics import (
     stored_records,
 )
 from tests.kafka_clients.transient_errors import ask_admin
+from tests.kafka_clients.v2_producer import exchange
 
 SETTINGS = {
     "log.retention.check.interval.ms": "200",
@@ -68,7 +72,7 @@ LOG_FILES = {
     "cleaner-offset": Kind("cleaner-offset-checkpoint", is_compacted=True),
     "recovery-point": Kind("recovery-point-offset-checkpoint", is_compacted=True),
     "metadata": Kind("partition.metadata"),
-    "log-summary": Kind("log-summary"),
+    "log-summary": Kind("../log-summaries/{topic}-0"),
     "directory": Kind("*"),
 }
 BROKER_FILES = ("replication-offset-checkpoint", "meta.properties", "last-run.json", "owner", ".lock")
@@ -85,7 +89,7 @@ class Cell(NamedTuple):
 
     def files(self, brokers):
         kind = LOG_FILES[self.kind]
-        paths = sorted(log_directory(brokers, VICTIM, self.topic).glob(kind.pattern))
+        paths = sorted(log_directory(brokers, VICTIM, self.topic).glob(kind.pattern.format(topic=self.topic)))
         return [path for path in paths if path.stat().st_size][kind.among]
 
     def strike(self, brokers, state):
@@ -148,7 +152,7 @@ def check_cells(brokers, cells, state):
 def files_of_unknown_kinds(directory):
     """Return the files that no cell would damage, apart from those that a broker is still writing."""
     patterns = [*BROKER_FILES, *(f"*/{kind.pattern}" for name, kind in LOG_FILES.items() if name != "directory")]
-    patterns += ["**/*.tmp", "*/*.cleaned", "*/*.swap", "*-delete"]
+    patterns += ["**/*.tmp", "*/*.cleaned", "*/*.swap", "*-delete", "log-summaries/*"]
     files = [path.relative_to(directory) for path in directory.rglob("*") if path.is_file()]
     return [path for path in files if not any(map(path.full_match, patterns))]
 
@@ -317,6 +321,22 @@ def test_watch_counts_the_records_of_a_whole_replica(brokers):
     with brokers.watch() as seen:
         for value in (b"a", b"b", b"c"):
             send(writer, topic, value)
-        with brokers.disk(f"leader:{topic}/0", "corrupt", what="segment"):
-            pass
+        with brokers.disk(f"leader:{topic}/0", "corrupt", what="segment") as fault:
+            with pytest.raises(ClusterError, match="has no repair to wait for"):
+                brokers.recovered(fault)
+            # librdkafka would abort at these zeros.
+            topic_id = LogDirectory(str(log_directory(brokers, fault.target, topic)), b"").stored_topic_id()
+            asked = FetchPartition(partition=0, fetch_offset=0, partition_max_bytes=9999)
+            named = FetchTopic(topic_id=topic_id, partitions=[asked])
+            request = FetchRequest(max_wait_ms=0, min_bytes=0, topics=[named])
+            response = exchange(addresses(brokers)[fault.target - 1], FETCH, request)
+            assert response.responses[0].partitions[0].records[:17] == bytes(17)
     assert (seen.written, seen.lost) == (3, 0)
+
+
+@pytest.mark.brokers(n=1)
+def test_the_cleanup_of_a_test_accepts_records_that_it_has_destroyed(brokers):
+    topic = brokers.topic("solo", partitions=1, rf=1)
+    send(producer(brokers), topic, b"a")
+    with brokers.disk(f"leader:{topic}/0", "corrupt", what="record", lose_data=True):
+        assert brokers.view().status["damaged"]

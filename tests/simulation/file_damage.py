@@ -55,7 +55,8 @@ class FileDamage(Observer):
         for replica in chosen:
             if replica in broker.replicas:
                 remember_batches(replica.log)
-                self._damage_one_of(Path(replica.log.directory), rng.choice(("*.log", "*")))
+                log, summary = Path(replica.log.directory), Path(replica.log.files.summary_path)
+                self._damage_one_of(*rng.choice([(log, "*.log"), (log, "*")] * 5 + [(summary.parent, summary.name)]))
         if when != "running" and rng.random() < 0.3:
             self._damage_one_of(broker.disk.path, "*")
         cluster.start(broker.id)

@@ -83,7 +83,7 @@ def test_a_log_of_version_1_keeps_its_offsets_and_is_not_taken_for_damaged(store
     for _ in range(3):
         log.append_as_leader(memoryview(build([Record(b"value")])), 0)
     log.close()
-    for path in (tmp_path / "t-0").glob("*summary"):
+    for path in (*(tmp_path / "t-0").glob("*.summary"), Path(log.files.summary_path)):
         path.unlink()
     Path(log.files.start_path).write_text(f"0\n1\n{stored_start:020}\n")
     Path(log.files.recovery_point_path).write_text("0\n1\n5\n")

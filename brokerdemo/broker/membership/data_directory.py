@@ -7,7 +7,8 @@ proof has three parts:
   still holds its writes. `last-run.json` records which. After a failed sync, neither holds.
 * That process was the last one to run under this broker id, according to /data_directories/<id>. This rules out an
   empty directory and an old backup.
-* No log ends before its checkpointed high watermark. This detects a log that was deleted or truncated by hand.
+* No log ends before its summary says, or before its checkpointed high watermark. This detects a log that was deleted,
+  truncated or restored from a backup by hand.
 
 Kafka accepts only a clean stop as proof. `Continuity.clean_since` applies that stricter rule, for `--like-kafka`.
 
@@ -19,7 +20,7 @@ Kafka counterparts: CleanShutdownFileHandler and the previous broker epoch of KI
 import ctypes
 import json
 import os
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass, replace
 from functools import partial
@@ -31,8 +32,10 @@ import trio
 import coordination
 from brokerdemo.broker import migrations, znodes
 from brokerdemo.broker.storage import power_cuts
+from brokerdemo.broker.storage.checksums import LogSummary
 from brokerdemo.broker.storage.log_directory import (
     HIGH_WATERMARKS,
+    SUMMARIES,
     LogDirectory,
     read_offsets,
     remove_discarded,
@@ -171,6 +174,7 @@ class DataDirectory:
         checkpoint, short_logs = self._check_high_watermarks()
         if short_logs:
             self.possible_loss = self.possible_loss or f"committed records of {short_logs[0]} are missing"
+        self.possible_loss = self.possible_loss or self._check_summaries()
         if last is None or self.possible_loss:
             with syncing(self._path):
                 power_cuts.sync_logs(self._path)
@@ -184,19 +188,29 @@ class DataDirectory:
         if short_logs:
             # last, because the old file is the evidence of the loss
             write_offsets(str(self._path / HIGH_WATERMARKS), checkpoint)
-        self._summarise_logs()
+        for path in power_cuts.summary_paths(self._path):
+            if not (self._path / path.name).exists():  # its partition may never be opened again
+                path.unlink()
+        self._summarise_logs(checkpoint)
 
-    def _summarise_logs(self) -> None:
+    def _summarise_logs(self, logs: Iterable[tuple[str, int, bytes]]) -> None:
         """Open each log that has no summary, as after a power cut or an upgrade, so that it gets one.
 
         That reads the whole log, which must not happen in the event loop of a registered broker.
         """
-        for directory in power_cuts.log_directories(self._path):
-            files = LogDirectory(str(directory), b"")
+        for topic, number, _ in logs:
+            files = LogDirectory(f"{self._path}/{topic}-{number}", b"")
             if not os.path.exists(files.summary_path) and (topic_id := files.stored_topic_id()) is not None:
-                topic, _, number = directory.name.rpartition("-")
                 with suppress(KafkaError):  # the replica manager meets the same error, and reports it
-                    PartitionLog.open(self._path, topic, int(number), topic_id, LogSettings()).close()
+                    PartitionLog.open(self._path, topic, number, topic_id, LogSettings()).close()
+
+    def _check_summaries(self) -> str:
+        """Describe a log that ends before its summary says. Return "" if there is none."""
+        for path in power_cuts.summary_paths(self._path):
+            summary = LogSummary.read(str(path))
+            if summary and power_cuts.stored_end_offset(self._path / path.name) < summary.end_offset:
+                return f"the last records of {'/'.join(path.name.rsplit('-', 1))} are missing"
+        return ""
 
     def _check_high_watermarks(self) -> tuple[dict[tuple[str, int, bytes], int], list[str]]:
         """Return the high watermark checkpoint, capped at each log's end, and the names of the logs that were short."""
@@ -285,9 +299,11 @@ def delete_own_files(path: Path) -> None:
     for name in (LAST_RUN_FILE, OWNER_FILE, HIGH_WATERMARKS, migrations.VERSION_FILE, LOCK_FILE):
         (path / name).unlink(missing_ok=True)
         (path / f".{name}.tmp").unlink(missing_ok=True)
-    for directory in power_cuts.log_directories(path):
-        LogDirectory(str(directory), b"").discard()
+    for name in {log.name for log in (*power_cuts.log_directories(path), *power_cuts.summary_paths(path))}:
+        LogDirectory(str(path / name), b"").discard()
     remove_discarded(path)
+    with suppress(OSError):
+        (path / SUMMARIES).rmdir()
     with suppress(OSError):
         path.rmdir()
 

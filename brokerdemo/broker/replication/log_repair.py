@@ -80,6 +80,7 @@ class LogRepair:
         If they are the offsets `gives_up`, they become gaps instead.
         """
         log = self._log
+        log.restore_small_files()  # the directory itself may be gone
         damaged = [segment for segment in log.inactive_segments if segment.holes]
         holes = [*segment.holes for segment in damaged]
         unavailable = [*await self._copy(hole.offsets, self._peers, None) for hole in holes]
@@ -228,6 +229,9 @@ class LogRepair:
         if not same or same[0][0].base_offset < begin:
             return _Answer(offsets.stop)
         wanted: list[Batch] = [batch for batch in same if batch[0].last_offset < offsets.stop]
+        if len(wanted) < len(same) and same[len(wanted)][0].base_offset < offsets.stop:
+            # A batch crosses the end of the hole. Its offsets are no gap, although it cannot be copied.
+            return _Answer(wanted[-1][0].last_offset + 1, wanted) if wanted else _Answer(offsets.stop)
         return _Answer(wanted[-1][0].last_offset + 1 if len(wanted) == len(same) else offsets.stop, wanted)
 
     def _is_own(self, batch: Batch, high_watermark: int) -> bool:

@@ -261,7 +261,9 @@ def _fetched(broker_id: int, metadata: MetadataCache, body: FetchRequest, respon
             offset = offsets[topic.topic, topic.topic_id, data.partition_index]
             result = {"topic": name, "partition": data.partition_index, "error": int(data.error_code), "offset": offset}
             records: Any = data.records.read_bytes() if isinstance(data.records, LogSlice) else data.records
-            headers = [header for header, _ in record_batch.batches(records or b"")]
+            headers: list[record_batch.BatchHeader] = []
+            with suppress(record_batch.CorruptBatchError):  # with `--like-kafka`, a consumer gets damaged batches
+                headers.extend(header for header, _ in record_batch.batches(records or b""))
             if headers:
                 result |= {
                     "next_offset": headers[-1].last_offset + 1,

@@ -3,11 +3,16 @@
 A small file ends with a line that has the CRC-32C of everything before it. The files in Kafka's formats have no room
 for one, so the summaries hold their checksums:
 
-    <topic>-<n>/log-summary                   `LogSummary`, overwritten after each change of the log
+    log-summaries/<topic>-<n>                 `LogSummary`, overwritten after each change of the log
     <topic>-<n>/00000000000000000000.summary  `SegmentSummary`, overwritten whenever the indexes are written
 
 A summary is never ahead of the files that it describes, so whatever they lack of it is damage. A power cut breaks that
 order, and `power_cuts.py` then deletes those that may be outdated. Without one, the batches are read again.
+
+A log's summary is outside its directory, so that it outlives a deletion and tells an older backup from the log.
+
+The batches of another log can have the same offsets and epochs. A segment's *fingerprint* tells them apart: it is the
+CRC of its first batch, combined with the topic id and the partition.
 """
 
 import os
@@ -20,8 +25,8 @@ from crc32c import crc32c
 from coordination.durable_file import write_at
 
 _CHECKSUM_BYTES = 9
-_LOG_SUMMARY = struct.Struct(">16sqqq?qq")
-_SEGMENT_SUMMARY = struct.Struct(">qqq6I")
+_LOG_SUMMARY = struct.Struct(">16sqqq?qqqq")
+_SEGMENT_SUMMARY = struct.Struct(">qqqq6I")
 
 UNKNOWN_CHECKSUM = -1
 
@@ -65,7 +70,7 @@ def read_start(path: str, size_bytes: int) -> bytes | None:
 
 
 class LogSummary(NamedTuple):
-    """Which offsets a log has, and the checksums of its leader epoch checkpoint and of its aborted transactions."""
+    """Which offsets a log has, the checksums of its epochs and aborted transactions, and its active segment."""
 
     topic_id: bytes
     first_offset: int
@@ -74,6 +79,8 @@ class LogSummary(NamedTuple):
     was_compacted: bool
     epochs_checksum: int
     aborted_checksum: int
+    active_offset: int
+    active_fingerprint: int
 
     @classmethod
     def read(cls, path: str) -> LogSummary | None:
@@ -97,16 +104,16 @@ class SegmentSummary(NamedTuple):
     size_bytes: int
     end_offset: int
     max_timestamp_ms: int
+    fingerprint: int
     indexes: tuple[IndexChecksum, ...]
 
     @classmethod
     def read(cls, path: str) -> SegmentSummary | None:
         if (content := read_start(path, _SEGMENT_SUMMARY.size)) is None:
             return None
-        size_bytes, end_offset, max_timestamp_ms, *numbers = _SEGMENT_SUMMARY.unpack(content)
+        size_bytes, end_offset, max_timestamp_ms, fingerprint, *numbers = _SEGMENT_SUMMARY.unpack(content)
         indexes = tuple(map(IndexChecksum._make, batched(numbers, 2, strict=True)))
-        return cls(size_bytes, end_offset, max_timestamp_ms, indexes)
+        return cls(size_bytes, end_offset, max_timestamp_ms, fingerprint, indexes)
 
     def write(self, path: str) -> None:
-        numbers = [*index for index in self.indexes]
-        overwrite(path, _SEGMENT_SUMMARY.pack(self.size_bytes, self.end_offset, self.max_timestamp_ms, *numbers))
+        overwrite(path, _SEGMENT_SUMMARY.pack(*self[:-1], *[*index for index in self.indexes]))

@@ -39,6 +39,7 @@ from coordination.durable_file import replace_file, sync_directory
 from coordination.faults import disk
 
 HIGH_WATERMARKS = "replication-offset-checkpoint"
+SUMMARIES = "log-summaries"
 
 _VERSION = 0
 OFFSET_FILE = b"0\n1\n%020d\n"
@@ -48,7 +49,7 @@ _NAME_KEPT = 200
 _DISCARDED = re.compile(rf".+\.[0-9a-f]{{32}}{_SUFFIX}")
 _SEGMENT_FILE = r"\d{20}\.(log|summary|(|time|gap|txn)index|snapshot)(\.cleaned|\.repaired|(\.\d+)?\.swap)?"
 _CHECKPOINT_FILE = r"(leader-epoch|(log-start|cleaner|recovery-point)-offset)-checkpoint"
-_LOG_FILE = re.compile(rf"\.?({_SEGMENT_FILE}|{_CHECKPOINT_FILE}|partition\.metadata|log-summary)(\.tmp)?")
+_LOG_FILE = re.compile(rf"\.?({_SEGMENT_FILE}|{_CHECKPOINT_FILE}|partition\.metadata)(\.tmp)?")
 
 
 class LogDirectory:
@@ -65,7 +66,7 @@ class LogDirectory:
         self.clean_path = f"{self.path}/cleaner-offset-checkpoint"
         self.recovery_point_path = f"{self.path}/recovery-point-offset-checkpoint"
         self.metadata_path = f"{self.path}/partition.metadata"
-        self.summary_path = f"{self.path}/log-summary"
+        self.summary_path = os.path.join(os.path.dirname(path), SUMMARIES, os.path.basename(path))
         self.topic_id = topic_id
         self.written_epochs: list[EpochStart] = []
         self.epochs_checksum = 0
@@ -76,6 +77,16 @@ class LogDirectory:
     def make(self) -> None:
         os.makedirs(self.path, mode=0o700, exist_ok=True)
         write_topic_id(self.metadata_path, self.topic_id)
+
+    def write_summary(self, summary: LogSummary) -> None:
+        try:
+            summary.write(self.summary_path)
+        except FileNotFoundError:
+            os.makedirs(os.path.dirname(self.summary_path), mode=0o700, exist_ok=True)
+            summary.write(self.summary_path)
+
+    def delete_summary(self) -> None:
+        Path(self.summary_path).unlink(missing_ok=True)
 
     def write_epochs(self, entries: list[EpochStart]) -> bool:
         """Write the leader epoch checkpoint and return True, if it has changed. Complete the directory first."""
@@ -124,7 +135,8 @@ class LogDirectory:
 
     def delete_orphaned_files(self) -> None:
         """Delete the offsets, indexes and snapshots of a log whose segments are gone. They would apply to new ones."""
-        endings = ("-offset-checkpoint", "index", ".snapshot", "summary")
+        endings = ("-offset-checkpoint", "index", ".snapshot", ".summary")
+        self.delete_summary()
         if orphans := [name for name in log_files(self.path) if name.endswith(endings)]:
             for name in orphans:
                 os.unlink(f"{self.path}/{name}")
@@ -132,6 +144,7 @@ class LogDirectory:
 
     def discard(self) -> None:
         """Rename the directory for later deletion, and put a user's files back. Existing log slices stay readable."""
+        self.delete_summary()
         with suppress(FileNotFoundError):
             foreign = [name for name in os.listdir(self.path) if not is_log_file(name)]
             discarded = discard(self.path)

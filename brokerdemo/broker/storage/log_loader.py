@@ -12,9 +12,17 @@ from typing import NamedTuple
 
 from brokerdemo.broker.core.replication.leader_epochs import LeaderEpochs
 from brokerdemo.broker.storage.checksums import LogSummary
-from brokerdemo.broker.storage.log_directory import LogDirectory, is_log_file, read_offset, stored_offset, topic_id_text
+from brokerdemo.broker.storage.log_directory import (
+    LogDirectory,
+    is_log_file,
+    read_offset,
+    read_topic_id,
+    stored_offset,
+    topic_id_text,
+    write_offset,
+)
 from brokerdemo.broker.storage.producer_snapshots import StoredProducers, checksum_of
-from brokerdemo.broker.storage.segment import CLEANED, REPAIRED, SWAP, LogFacts, Segment
+from brokerdemo.broker.storage.segment import CLEANED, REPAIRED, STRAY, SWAP, LogFacts, Segment
 from brokerdemo.broker.storage.segments import Segments, finish_replacement
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 
@@ -49,9 +57,11 @@ def load(files: LogDirectory, facts: LogFacts) -> LoadedLog | None:
     try:
         sizes, snapshots = _finished_files(files.path)
     except FileNotFoundError:
+        files.delete_summary()
         return None
-    _check_topic_id(files)
-    summary = LogSummary.read(files.summary_path)
+    summary = _own_summary(files)
+    if summary is not None:
+        _set_strays_aside(files, summary, sizes, facts)
     if not sizes and not (summary and summary.end_offset):
         files.delete_orphaned_files()
         return None
@@ -89,9 +99,14 @@ def _has_aborted(producers: StoredProducers, summary: LogSummary) -> bool:
 
 def _add_missing_start(files: LogDirectory, summary: LogSummary | None, sizes: dict[int, int]) -> int:
     """Return the log start offset. If no segment reaches back to it, add an empty one to `sizes`, which is a hole."""
-    start_offset = stored_offset(files.start_path)
+    start_offset = stored = stored_offset(files.start_path)
     if start_offset is None:
         start_offset = min(sizes) if summary is None else summary.start_offset
+    elif summary is not None:
+        # The checkpoint may be from a backup or from another log, so two of the three sources must support an offset.
+        _, start_offset, _ = sorted((start_offset, summary.start_offset, min(sizes, default=summary.start_offset)))
+        if start_offset != stored:
+            write_offset(files.start_path, start_offset)
     if not sizes or min(sizes) > start_offset:
         sizes[start_offset if summary is None else min(summary.first_offset, start_offset)] = 0
     return start_offset
@@ -100,6 +115,8 @@ def _add_missing_start(files: LogDirectory, summary: LogSummary | None, sizes: d
 def _recover_end(segments: Segments, summary: LogSummary | None, recovery_point: int) -> int:
     """Find the end of the log, and return the size of the torn tail that was removed."""
     last = segments.last
+    if summary is not None and summary.active_offset == last.base_offset:
+        last.fingerprint = summary.active_fingerprint
     last.recover(summary.end_offset if summary else recovery_point, has_recorded_gaps=summary is not None)
     segments.end_offset = last.end_offset
     if not last.holes:
@@ -155,10 +172,32 @@ def _finished_files(directory: str) -> tuple[dict[int, int], list[int]]:
     return _finished_files(directory)
 
 
-def _check_topic_id(files: LogDirectory) -> None:
-    """Raise unless the files are this topic's. They have no id if the process died after creating the directory."""
-    if (found := files.stored_topic_id()) not in (None, files.topic_id):
+def _set_strays_aside(files: LogDirectory, summary: LogSummary, sizes: dict[int, int], facts: LogFacts) -> None:
+    """Rename the .log files that begin inside another segment or after the log's end, and are not this log's."""
+    covered_to = 0
+    for offset, size in sorted(sizes.items()):
+        segment, is_active = Segment(files.path, offset, size, facts), offset == summary.active_offset
+        is_misplaced = offset < covered_to or offset > max(covered_to, summary.end_offset)
+        if is_misplaced and not is_active and not segment.has_own_summary():
+            os.rename(segment.path, segment.path + STRAY)
+            facts.note_rebuilt(segment.path)
+            del sizes[offset]
+        else:
+            stored = segment.indexes.stored_summary()
+            covered_to = max(stored.end_offset if stored else 0, summary.end_offset if is_active else 0)
+
+
+def _own_summary(files: LogDirectory) -> LogSummary | None:
+    """Return the log's summary. Raise if the files are another topic's.
+
+    They have no topic id if the process died after creating the directory.
+    """
+    summary = LogSummary.read(files.summary_path)
+    if summary is not None and summary.topic_id == files.topic_id:
+        return summary
+    if read_topic_id(files.metadata_path) != files.topic_id and (found := files.stored_topic_id()) is not None:
         raise KafkaError(
             ErrorCode.INCONSISTENT_TOPIC_ID,
             f"{files.path} holds the records of an earlier topic of this name, with the id {topic_id_text(found)}",
         )
+    return None

@@ -13,7 +13,8 @@
         cleaner-offset-checkpoint         how far the log is compacted; 0 in a fresh copy of a compacted log
         recovery-point-offset-checkpoint  how far the log is synced to disk
         partition.metadata                the topic id
-        log-summary                       the log's offsets, and the checksums of its epochs and aborted transactions
+    <data directory>/log-summaries/
+        <topic>-<partition>               the log's offsets, and the checksums of its epochs and aborted transactions
 
 The batches are the truth. Any other file is verified before it is used, and is rebuilt if it is damaged. Damaged
 batches make a read raise `DamagedLogError`, and the log keeps its offsets around them (`segment.py`).
@@ -33,6 +34,8 @@ from collections.abc import Iterator
 from contextlib import suppress
 from itertools import islice
 from typing import NamedTuple
+
+from crc32c import crc32c
 
 from brokerdemo.broker.core.replication.leader_epochs import NO_OFFSET, LeaderEpochs
 from brokerdemo.broker.core.replication.producer_state_manager import AbortedTransaction, ProducerStateManager
@@ -120,7 +123,7 @@ class PartitionLog:
         self.cut_bytes = 0
         self.truncations = 0
         """How often the log has been truncated, restarted or repaired. Work that began before is then obsolete."""
-        self.facts = LogFacts(may_have_gaps=settings.compact)
+        self.facts = LogFacts(crc32c(topic_id + b"%d" % partition), may_have_gaps=settings.compact)
         self._begin_at(0)
 
     def _begin_at(self, offset: int) -> None:
@@ -373,12 +376,13 @@ class PartitionLog:
         checksums = self.files.epochs_checksum, self._producers.aborted.checksum
         offsets = self._segments.start_offset, self._start.offset, self._segments.end_offset
         epochs, aborted = checksums if self.is_verified else (UNKNOWN_CHECKSUM, UNKNOWN_CHECKSUM)
-        return LogSummary(self.files.topic_id, *offsets, self.was_compacted, epochs, aborted)
+        active = self._segments.last.base_offset, self._segments.last.fingerprint
+        return LogSummary(self.files.topic_id, *offsets, self.was_compacted, epochs, aborted, *active)
 
     def _write_summary(self) -> None:
         """Store the summary after a change. If that fails, the older one only makes the next start read more."""
         with suppress(OSError):
-            self._summary().write(self.files.summary_path)
+            self.files.write_summary(self._summary())
 
     def _save(self) -> None:
         """Write the active segment's indexes, the aborted transactions and a producer snapshot.
@@ -544,7 +548,8 @@ class PartitionLog:
         self._start.cancel_deferred()
         with self.files.no_way_back():
             self._sync_first_name()
-            self._summary()._replace(end_offset=place.offset).write(self.files.summary_path)
+            shortened = self._summary()._replace(end_offset=place.offset, active_fingerprint=UNKNOWN_CHECKSUM)
+            self.files.write_summary(shortened)
             self._lower_checkpoints(place.offset)
             self._producers.drop_behind(place.offset)
             self._segments.truncate(segment, place)
@@ -628,7 +633,7 @@ class PartitionLog:
         self.leader_epochs.advance_start_to(self.first_offset)
         self._producers.aborted.advance_start_to(self.first_offset)
         self.producers.forget_transactions_before(self._start.checkpoint)
-        self._write_summary()
+        self.files.write_summary(self._summary())
         self._assert_invariants()
 
     # --- compaction

@@ -14,6 +14,7 @@ from pathlib import Path
 
 from brokerdemo.broker.storage.batch_scan import Expected, Place, runs
 from brokerdemo.broker.storage.log_directory import (
+    SUMMARIES,
     LogDirectory,
     holds_only_log_files,
     is_log_directory,
@@ -21,7 +22,6 @@ from brokerdemo.broker.storage.log_directory import (
     log_files,
     read_offset,
     write_offset,
-    write_topic_id,
 )
 from brokerdemo.broker.storage.log_file import LogFile
 from brokerdemo.broker.storage.segment import CLEANED, RELATIVE_OFFSET_MAX, REPAIRED, SWAP, Segment
@@ -30,7 +30,7 @@ from brokerdemo.kafka.record_batch import CorruptBatchError
 from coordination import durable_file
 from coordination.faults import disk
 
-_REBUILT = (".index", ".timeindex", ".txnindex", ".snapshot", "log-summary")
+_REBUILT = (".index", ".timeindex", ".txnindex", ".snapshot")
 _REWRITE_BYTES = 1 << 20
 
 
@@ -64,6 +64,11 @@ def log_directories(data_dir: Path) -> list[Path]:
     return [data_dir / name for name in _names_in(data_dir) if is_log_directory(data_dir / name)]
 
 
+def summary_paths(data_dir: Path) -> list[Path]:
+    """Return the summaries of all logs, even of those whose directories are gone."""
+    return [data_dir / SUMMARIES / name for name in _names_in(data_dir / SUMMARIES) if name[-1].isdecimal()]
+
+
 def _names_in(directory: Path) -> list[str]:
     """List a directory that need not exist. Unlike `Path.glob`, this does not take a disk error for an empty one."""
     try:
@@ -86,7 +91,8 @@ def stored_end_offset(directory: Path) -> int:
 def sync_logs(data_dir: Path) -> None:
     """Sync every log with its indexes and snapshots, and move its recovery point to its end."""
     directories = log_directories(data_dir)
-    sync_files(map(str, [*(path for log in directories for path in (*_files(log), log)), data_dir]))
+    paths = [*(*_files(log), log) for log in directories]
+    sync_files(map(str, [*paths, *summary_paths(data_dir), data_dir / SUMMARIES, data_dir]))
     for directory in directories:
         write_offset(LogDirectory(str(directory), b"").recovery_point_path, stored_end_offset(directory))
 
@@ -130,9 +136,8 @@ def repair_log(directory: Path) -> None:
     offsets before it, and would miss new records there.
     """
     files = LogDirectory(str(directory), b"")
-    if (topic_id := files.stored_topic_id()) is not None:
-        write_topic_id(files.metadata_path, topic_id)
-    elif not read_offset(files.recovery_point_path):
+    files.delete_summary()  # it may even be that of an earlier topic of the same name
+    if files.stored_topic_id() is None and not read_offset(files.recovery_point_path):
         # Nothing of it was ever synced, and it may belong to an earlier topic of the same name.
         if holds_only_log_files(directory):
             files.discard()

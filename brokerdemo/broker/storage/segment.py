@@ -20,6 +20,7 @@ from itertools import takewhile
 
 from brokerdemo.broker.core.replication.leader_epochs import LeaderEpochs
 from brokerdemo.broker.storage.batch_scan import Expected, Hole, Place, Run, runs, runs_and_holes
+from brokerdemo.broker.storage.checksums import UNKNOWN_CHECKSUM
 from brokerdemo.broker.storage.log_file import LogFile, LogSlice
 from brokerdemo.broker.storage.segment_indexes import SegmentIndexes
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
@@ -31,6 +32,8 @@ from brokerdemo.kafka.record_batch import (
     Buffer,
     CorruptBatchError,
     batches,
+    check,
+    read_header,
 )
 from brokerdemo.kafka.schema import INT64_MAX
 from coordination.faults import disk
@@ -49,6 +52,8 @@ RELATIVE_OFFSET_MAX = 2**31 - 1
 CLEANED, SWAP = ".cleaned", ".swap"
 # The suffix of a segment that a repair is still writing.
 REPAIRED = ".repaired"
+# The suffix of a segment's file that does not belong to its log. It is left to the user.
+STRAY = ".stray"
 
 
 class UnfinishedWriteError(OSError):
@@ -68,6 +73,7 @@ class LogFacts:
     """What a log and its segments share: what the batches must match, and what has been found wrong.
 
     Attributes:
+        log_id: A checksum of the topic id and the partition, which is part of each segment's fingerprint.
         leader_epochs: Empty while they are unknown.
         may_have_gaps: Whether a segment that has lost its gap index may lack offsets without being damaged.
         was_damaged: False as long as no segment has ever been suspect, which saves looking at each.
@@ -75,6 +81,7 @@ class LogFacts:
         notify: Called when a segment becomes suspect, or a file was rebuilt.
     """
 
+    log_id: int = 0
     leader_epochs: LeaderEpochs = field(default_factory=LeaderEpochs)
     may_have_gaps: bool = True
     was_damaged: bool = False
@@ -116,6 +123,7 @@ class Segment:
         self.size_bytes = size_bytes
         self.first_timestamp_ms = -1
         self.max_timestamp_ms = -1
+        self.fingerprint = UNKNOWN_CHECKSUM
         self.holes: list[Hole] = []
         self.suspect_offsets: set[int] = set()
         """Where reads have met something unexpected since the last `inspect`."""
@@ -189,7 +197,7 @@ class Segment:
             self.max_timestamp_ms = header.max_timestamp_ms
             self._max_timestamp_offset = last
         if position == 0:
-            self.first_timestamp_ms = header.max_timestamp_ms
+            self.first_timestamp_ms, self.fingerprint = header.max_timestamp_ms, header.crc ^ self.facts.log_id
         elif position - self._indexed_to > INDEX_INTERVAL_BYTES:
             self.indexes.offsets.add(last - self.base_offset, position)
             self._add_time_entry()
@@ -219,7 +227,7 @@ class Segment:
         """
         if not self.holes:
             self._add_time_entry()
-            self.indexes.write(self.size_bytes, self.end_offset, self.max_timestamp_ms)
+            self.indexes.write(self.size_bytes, self.end_offset, self.max_timestamp_ms, self.fingerprint)
 
     def close(self) -> None:
         """Finish appending: write the indexes and drop them from memory. They are loaded again on demand.
@@ -258,6 +266,9 @@ class Segment:
         if has_no_gaps or expected.unknown_gaps_from > known_end_offset:
             expected.unknown_gaps_from = known_end_offset
         file, damaged = self.create(), indexes.damaged_paths() if summary else []
+        self._learn_fingerprint()
+        if self._is_foreign(file):
+            file_bytes = 0
         self.size_bytes, indexes.is_loaded = 0, True
         if summary is not None and summary.size_bytes <= file_bytes and indexes.load(summary):
             self._resume_at(Place(summary.size_bytes, summary.end_offset), file)
@@ -378,7 +389,8 @@ class Segment:
 
     def intact_start(self, found: SegmentSlice) -> Place:
         """Return the place in one of this segment's slices after its leading intact batches."""
-        intact = self._expected().intact_start(found.read_bytes(), found.offset)
+        data = b"" if self._is_foreign(found.file) else found.read_bytes()
+        intact = self._expected().intact_start(data, found.offset)
         if intact.position < found.length:
             self.suspect(intact.offset)
         elif found.position + found.length < self.size_bytes and not self.holes:
@@ -425,9 +437,10 @@ class Segment:
     def _batches_from(self, place: Place, end: int | None = None) -> Iterator[tuple[BatchHeader, memoryview]]:
         holes = (hole.begin.position for hole in self.holes if hole.begin >= place and hole.end != place)
         limit = next(holes, self.size_bytes) if end is None else end
-        for run in runs(self.open().read, place, limit, self._expected()) if place.position < limit else ():
-            yield from batches(run.data)
-            place = run.end
+        if place.position < limit and not self._is_foreign(file := self.open()):
+            for run in runs(file.read, place, limit, self._expected()):
+                yield from batches(run.data)
+                place = run.end
         if place.position != end:
             self._check_end(place)
 
@@ -511,6 +524,7 @@ class Segment:
             raise self.suspect(self.base_offset)
         else:
             self.max_timestamp_ms = summary.max_timestamp_ms
+            self._learn_fingerprint()
 
     def _load_indexes(self) -> None:
         """Load the indexes of an inactive segment. May raise `DamagedLogError`."""
@@ -524,6 +538,27 @@ class Segment:
         finish(self.inspect())
 
     # --- damage
+
+    def _learn_fingerprint(self) -> None:
+        if self.fingerprint == UNKNOWN_CHECKSUM and (summary := self.indexes.summary or self.indexes.stored_summary()):
+            self.fingerprint = summary.fingerprint
+
+    def _is_foreign(self, file: LogFile) -> bool:
+        """Return True if a file begins with an intact batch that is not the segment's first."""
+        first = file.read(HEADER_BYTES, 0) if self.fingerprint != UNKNOWN_CHECKSUM else b""
+        with suppress(CorruptBatchError):
+            if (
+                len(first) == HEADER_BYTES
+                and (header := read_header(first)).crc ^ self.facts.log_id != self.fingerprint
+            ):
+                check(header, file.read(min(header.size_bytes, file.size_bytes), 0))
+                return True
+        return False
+
+    def has_own_summary(self) -> bool:
+        """Return True if the segment has a summary that this log has written for its file."""
+        self._learn_fingerprint()
+        return self.fingerprint != UNKNOWN_CHECKSUM and not self._is_foreign(self.open())
 
     def hole_at(self, offset: int) -> Hole | None:
         return next((hole for hole in self.holes if offset in hole.offsets), None) if self.holes else None
@@ -575,6 +610,7 @@ class Segment:
         found.skip_to(self.end_offset)
         found.release()
         if found.holes:
+            found.fingerprint = self.fingerprint
             found.max_timestamp_ms = max(found.max_timestamp_ms, self.max_timestamp_ms)
             found.indexes.gaps = {**self._expected_of_stored(self.end_offset).gaps, **found.indexes.gaps}
             self.facts.was_damaged = True
@@ -591,12 +627,12 @@ class Segment:
     def _scan(self) -> Iterator[Run | Hole | None]:
         """Scan the file that now has the segment's name, as far as it now goes."""
         expected, begin = self._expected_of_stored(self.end_offset), Place(0, self.base_offset)
-        try:
-            file = LogFile(os.open(self.path, os.O_RDONLY))
-        except FileNotFoundError:
-            expected.unknown_gaps_from = INT64_MAX
-            return runs_and_holes(lambda _length, _position: b"", begin, 0, expected)
-        return runs_and_holes(file.read, begin, file.size_bytes, expected)
+        self._learn_fingerprint()
+        with suppress(FileNotFoundError):
+            if not self._is_foreign(file := LogFile(os.open(self.path, os.O_RDONLY))):
+                return runs_and_holes(file.read, begin, file.size_bytes, expected)
+        expected.unknown_gaps_from = INT64_MAX
+        return runs_and_holes(lambda _length, _position: b"", begin, 0, expected)
 
     def _expected_of_stored(self, end_offset: int) -> Expected:
         """Return what the batches must match, even if some indexes are damaged."""

@@ -39,12 +39,13 @@ class SegmentIndexes:
         self.times.truncate(self.offsets.last[0] + 1)
         self.gap_index.truncate(offset - self._base_offset + 1)
 
-    def write(self, size_bytes: int, end_offset: int, max_timestamp_ms: int) -> None:
+    def write(self, size_bytes: int, end_offset: int, max_timestamp_ms: int, fingerprint: int) -> None:
         """Write the new entries and then the summary. After an `OSError`, the next call writes them."""
         assert self.offsets.last[1] <= size_bytes, "the offset index points into the file"
         for index in self._all:
             index.write()
-        summary = SegmentSummary(size_bytes, end_offset, max_timestamp_ms, tuple(each.checksum for each in self._all))
+        checksums = tuple(each.checksum for each in self._all)
+        summary = SegmentSummary(size_bytes, end_offset, max_timestamp_ms, fingerprint, checksums)
         summary.write(self.summary_path)
         self.summary = summary
 
@@ -79,5 +80,7 @@ class SegmentIndexes:
         """Return the files that do not have what was written to them."""
         if (summary := self.stored_summary()) is None:
             return [self.summary_path] if self.summary or not self.is_loaded else []
+        if self.summary not in (None, summary):
+            return [self.summary_path]
         checked = zip(self._all, summary.indexes, strict=True)
         return [index.path for index, checksum in checked if index.stored(checksum) is None]

@@ -235,8 +235,10 @@ def _of_event(event: BaseEvent, state: State) -> Listed | None:
         return _of_truncation(event, state)
     if is_a(event, ev.LogDiscarded):
         return t.ReplicaChanged((partition_of(event),), event["broker"], ReplicaStep.DISCARDED)
-    if is_a(event, ev.LogDamaged | ev.LogRepaired):
-        of_log = ReplicaStep.FOUND_DAMAGE if event["event"] == "log_damaged" else ReplicaStep.REPAIRED
+    if is_a(event, ev.LogDamaged):
+        return t.ReplicaChanged((partition_of(event),), event["broker"], ReplicaStep.FOUND_DAMAGE)
+    if is_a(event, ev.LogRepaired):
+        of_log = ReplicaStep.GAVE_UP if event["given_up"] else ReplicaStep.REPAIRED
         return t.ReplicaChanged((partition_of(event),), event["broker"], of_log)
     if is_a(event, ev.UncleanElection):
         return t.ReplicaChanged((partition_of(event),), event["leader"], ReplicaStep.ELECTED_UNCLEANLY)

@@ -191,7 +191,8 @@ def repairs(reports: Reports) -> Iterator[t.Repaired]:
         stages = report["log_repair"]
         repair = t.Repaired((report["log"]["partition"],), int(report["target"]), "pending", None)
         if stages["repaired_ms"] is not None:
-            yield repair._replace(state="repaired", ms=_since_first(reports, report, stages["repaired_ms"]))
+            repair = repair._replace(state="given_up" if stages["has_given_up"] else "repaired")
+            yield repair._replace(ms=_since_first(reports, report, stages["repaired_ms"]))
         elif stages["gone_ms"] is not None:
             yield repair._replace(state="gone")
         else:

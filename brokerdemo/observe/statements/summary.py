@@ -72,7 +72,9 @@ def _is_routine(change: Listed, state: State) -> bool:
             return False  # an offline partition delays the recovery, even if it is an internal one
         # An unclean election can lose acknowledged records, such as the committed offsets of a user's group.
         # So can damage.
-        case t.ReplicaChanged(step=ReplicaStep.ELECTED_UNCLEANLY | ReplicaStep.FOUND_DAMAGE | ReplicaStep.REPAIRED):
+        case t.ReplicaChanged(
+            step=ReplicaStep.ELECTED_UNCLEANLY | ReplicaStep.FOUND_DAMAGE | ReplicaStep.REPAIRED | ReplicaStep.GAVE_UP
+        ):
             return False
         case t.LeaderChanged(names) | t.ReplicaChanged(names) | t.Truncated(names):
             return is_internal(names[0]) and state.has_user_topics

@@ -25,7 +25,7 @@ ProcessStep = Enum(
     " LISTED UNLISTED ACCEPTS_CLIENTS DISCONNECTED CONNECTED",
 )
 ReplicaStep = Enum(
-    "ReplicaStep", "LEADS LEFT_ISR JOINED_ISR ADDED REMOVED DISCARDED ELECTED_UNCLEANLY FOUND_DAMAGE REPAIRED"
+    "ReplicaStep", "LEADS LEFT_ISR JOINED_ISR ADDED REMOVED DISCARDED ELECTED_UNCLEANLY FOUND_DAMAGE REPAIRED GAVE_UP"
 )
 WritesStep = Enum("WritesStep", "STOPPED TOO_FEW_IN_SYNC RESUMED ALL_RESUMED")
 
@@ -322,11 +322,11 @@ class Replicated(NamedTuple):
 
 
 class Repaired(NamedTuple):
-    """By the supervisor: how far the repair of a broker's damaged log is. `ms` is its end, if it is `repaired`."""
+    """By the supervisor: how far the repair of a broker's damaged log is. `ms` is its end, if it has one."""
 
     subjects: Names
     broker: int
-    state: Literal["undetected", "pending", "repaired", "gone"]
+    state: Literal["undetected", "pending", "repaired", "given_up", "gone"]
     ms: float | None
 
 

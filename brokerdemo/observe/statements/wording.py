@@ -62,6 +62,7 @@ _WORDS: Final[Mapping[object, str]] = {
     ReplicaStep.ELECTED_UNCLEANLY: "unclean election of broker {broker} for {partitions}",
     ReplicaStep.FOUND_DAMAGE: "broker {broker} finds damage in its log of {partitions}",
     ReplicaStep.REPAIRED: "broker {broker} has repaired its log of {partitions}",
+    ReplicaStep.GAVE_UP: "broker {broker} gives up the damaged records of {partitions}",
     WritesStep.STOPPED: "{partitions} take[s|] no writes with acks=all",
     WritesStep.TOO_FEW_IN_SYNC: "{partitions} reject[s|] writes with acks=all: ISR too small",
     WritesStep.RESUMED: "{partitions} take[s|] writes again",
@@ -418,7 +419,8 @@ def _measurement(measurement: t.Measurement, most: int) -> str:
             log = f"the log of {names[0]} on broker {broker}"
             if repaired_ms is None:
                 return f"{log} is not repaired: {'see `status`' if state == 'pending' else _REPAIRS[state]}"
-            return f"{log} is repaired and in sync after {readable_ms(repaired_ms)}"
+            outcome = "repaired and in sync" if state == "repaired" else "in sync, without its damaged records,"
+            return f"{log} is {outcome} after {readable_ms(repaired_ms)}"
         case t.FirstAck(ms):
             return f"the prober's write is acknowledged after {readable_ms(ms)}"
         case t.LongestWait(_, until_ms):

@@ -95,6 +95,9 @@ def test_unavailable_records_are_named_until_an_election_gives_them_up(cli: Cli,
     elected = cli("elect --unclean demo/0")
     assert (elected.code, elected.lines) == (0, ["demo/0  goes on without its damaged records"])
     assert "gave up records: demo/0 offsets 1 to 1" in said(elected)
+    await_event(event="fault_recovered", fault="f1")
+    assert "is in sync, without its damaged records" in said(timeline := cli("timeline f1"))
+    assert "repaired" not in said(timeline)
     assert cli(f"reassign apply {plan}").code == 0
     assert "up to 1 acknowledged record of demo/0 is lost" in cli("timeline f1").lines
     assert cli("consume demo -e").lines == ["first", "third"]

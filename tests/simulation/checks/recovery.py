@@ -6,6 +6,8 @@ from brokerdemo.broker import znodes
 from brokerdemo.broker.core.replication.partition import Role
 from brokerdemo.broker.metadata.metadata_cache import topic_id_bytes
 from brokerdemo.broker.replication.replica import Replica
+from brokerdemo.broker.storage.log_directory import SUMMARIES
+from brokerdemo.broker.storage.power_cuts import summary_paths
 from tests.simulation.cluster import OUTSIDE, BrokerProcess, Cluster
 from tests.simulation.stored_state import StoredPartition
 
@@ -106,10 +108,11 @@ def problems_of_logs(cluster: Cluster) -> Iterator[str]:
     """
     for broker in cluster.brokers.values():
         needed = {replica.log.name for replica in broker.replicas if not replica.log.has_deferred_deletion}
-        for directory in broker.disk.path.iterdir():
-            has_files = directory.is_dir() and any(directory.iterdir())  # an empty directory may be a user's
-            if has_files and directory.name not in needed and not directory.name.endswith("-delete"):
-                yield f"{broker.name} keeps files in {directory.name} that it does not need"
+        # An empty directory may be a user's.
+        directories = [path for path in broker.disk.path.iterdir() if path.is_dir() and any(path.iterdir())]
+        for path in (*directories, *summary_paths(broker.disk.path)):
+            if path.name not in (*needed, SUMMARIES) and not path.name.endswith("-delete"):
+                yield f"{broker.name} keeps {path}, which it does not need"
     for partition in cluster.stored.partitions.values():
         replicas = replicas_of(cluster, partition)
         end = max((replica.log.log_end_offset for replica in replicas.values()), default=0)

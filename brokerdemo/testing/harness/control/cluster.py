@@ -445,7 +445,7 @@ class Cluster(ClusterObserver):
             NotRecovered: If the timeout expires. The message shows the stages that were completed.
         """
         within_ms = self._timeout_ms(within)
-        self.awaited[fault.id] = None
+        await self._expect_recovery(fault)
         try:
             over = await self._waiter.event(
                 lambda event: event.get("fault") == fault.id,
@@ -510,7 +510,7 @@ class Cluster(ClusterObserver):
         These metrics are not measured for a request fault. In that case, wait until `unmet` returns an empty list for
         the current view of the cluster.
         """
-        self.awaited[fault.id] = None
+        await self._expect_recovery(fault)
         kind = kind_of(fault.raw)
         if kind.ends_process or not kind.affects_link_or_disk or await self._isolates_broker(fault):
             await self.recovered(fault, within=within)
@@ -529,6 +529,17 @@ class Cluster(ClusterObserver):
             raise NotRecovered(str(late), await self.timeline(fault.id)) from None
         await self.refresh()
         return Recovery.of(await self.timeline(fault.id))
+
+    async def _expect_recovery(self, fault: Fault) -> None:
+        """Have the fault measured. Raise ClusterError for damage that no broker is going to find."""
+        if (
+            self.like_kafka
+            and "log" in fault.raw
+            and (await self.timeline(fault.id))["log_repair"]["detected_ms"] is None
+        ):
+            why = "like Kafka's, the brokers do not look for damage"
+            raise ClusterError(Code.USAGE, f"{fault.id} has no repair to wait for", why, "--no-like-kafka")
+        self.awaited[fault.id] = None
 
     async def _isolates_broker(self, fault: Fault) -> bool:
         """Return True for a cut from all coordination servers. Its outage has yet to begin: writes work at first."""

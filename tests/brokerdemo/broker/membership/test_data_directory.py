@@ -99,6 +99,22 @@ async def test_whether_a_directory_is_proven_intact(
         assert (await start(cluster.zk, path))[1] == is_intact
 
 
+@pytest.mark.parametrize("has_backup", [False, True], ids=["deleted", "restored"])
+async def test_a_log_that_has_lost_records_after_its_checkpoint_is_not_intact(has_backup, cluster, tmp_path) -> None:
+    path, backup = tmp_path / "data", tmp_path / "backup"
+    await start(cluster.zk, path)
+    commit_record(path)
+    shutil.copytree(path / "t-0", backup)
+    commit_record(path)
+    (path / HIGH_WATERMARKS).unlink()  # it is written only every few seconds
+    shutil.rmtree(path / "t-0")
+    if has_backup:
+        backup.rename(path / "t-0")
+    directory, is_intact = await start(cluster.zk, path)
+    assert (is_intact, directory.possible_loss) == (False, "the last records of t/0 are missing")
+    assert (path / "log-summaries/t-0").exists() == has_backup
+
+
 async def test_a_kill_ends_the_series_of_clean_stops_and_a_new_session_does_not(
     cluster: Cluster, tmp_path: Path
 ) -> None:

@@ -32,7 +32,8 @@ def lose_first_segment(log: PartitionLog) -> None:
 
 
 def left_in(directory: Path) -> list[str]:
-    return [path.name for path in directory.iterdir() if not path.name.endswith("-delete")]
+    paths = (*directory.iterdir(), *directory.glob("log-summaries/*"))
+    return [path.name for path in paths if not path.name.endswith(("-delete", "log-summaries"))]
 
 
 async def test_committed_records_are_compacted_once(

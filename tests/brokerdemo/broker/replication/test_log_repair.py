@@ -44,12 +44,12 @@ def small_logs_without_syncs(monkeypatch: pytest.MonkeyPatch) -> None:
 class Node:
     """One broker's replica of t/0."""
 
-    def __init__(self, directory: Path, settings: LogSettings = PLAIN) -> None:
-        self.directory, self.settings = directory, settings
+    def __init__(self, directory: Path, settings: LogSettings = PLAIN, partition: int = 0) -> None:
+        self.directory, self.settings, self.partition = directory, settings, partition
         self.open()
 
     def open(self) -> None:
-        self.log = PartitionLog.open(self.directory, "t", 0, TOPIC_ID, self.settings)
+        self.log = PartitionLog.open(self.directory, "t", self.partition, TOPIC_ID, self.settings)
 
     def copy(self, name: str) -> Node:
         shutil.rmtree(self.directory.with_name(name), ignore_errors=True)
@@ -57,7 +57,8 @@ class Node:
 
     @property
     def files(self) -> list[Path]:
-        return sorted(path for path in Path(self.log.directory).iterdir() if path.stat().st_size)
+        paths = [*sorted(Path(self.log.directory).iterdir()), Path(self.log.files.summary_path)]
+        return [path for path in paths if path.stat().st_size]
 
     @property
     def replica(self) -> Replica:
@@ -128,19 +129,19 @@ class Node:
             file.write(b"\xff")
 
 
-def filled(directory: Path, settings: LogSettings = PLAIN) -> Node:
+def filled(directory: Path, settings: LogSettings = PLAIN, partition: int = 0) -> Node:
     """Return a log with several segments and epochs, aborted transactions, deleted records and unsaved batches."""
-    node = Node(directory / "original", settings)
-    log = node.log
+    node = Node(directory / "original", settings, partition)
+    log, now_ms = node.log, NOW_MS + partition
     for number in range(120):
         epoch, value = number // 25, None if number % 17 == 0 else b"%d" % number * 9
-        made = [Record(value, b"key %d" % (number if number % 3 else number % 9), NOW_MS + number)] * 2
+        made = [Record(value, b"key %d" % (number if number % 3 else number % 9), now_ms + number)] * 2
         if number % 10 == 3:
             log.append_as_coordinator(
                 memoryview(build(made, producer_id=2, producer_epoch=0, is_transactional=True)), epoch
             )
         elif number % 10 == 6:
-            log.append_marker(2, 0, TxnMarker(number % 20 == 16, 0), NOW_MS + number, epoch)
+            log.append_marker(2, 0, TxnMarker(number % 20 == 16, 0), now_ms + number, epoch)
         else:
             sequence = max(-1, log.producers.last_sequence(1, 0)) + 1
             log.append_as_leader(
@@ -181,7 +182,7 @@ async def test_any_damaged_file_is_repaired_and_does_no_harm(damage, when, setti
     expected = whole.state()
     for path in one_of_each_kind(original.files, rng):
         node = original.copy("damaged")
-        damage(Path(node.log.directory, path.name), rng)
+        damage(node.directory / path.relative_to(original.directory), rng)
         if when != "running":
             node.open()
         with suppress(DamagedLogError):
@@ -264,7 +265,7 @@ async def test_a_log_without_summaries_keeps_its_synced_records_after_a_damaged_
     node = whole.copy("damaged")
     node.damage(220)
     for path in node.files:
-        if path.name.endswith("summary"):
+        if path.suffix == ".summary" or path == Path(node.log.files.summary_path):
             path.unlink()
     node.open()
     assert len(node.stored()) == len(whole.stored()) - 1
@@ -291,6 +292,71 @@ async def test_a_directory_that_is_deleted_under_an_open_log_is_written_again(tm
         each.log.append_as_leader(memoryview(build([Record(b"later")])), 4)
     assert await node.repair(whole) == []
     node.open()
+    assert node.state() == whole.state()
+
+
+async def test_a_repair_creates_a_directory_whose_deletion_only_a_read_has_noticed(tmp_path: Path, monkeypatch) -> None:
+    whole = filled(tmp_path)
+    node = whole.copy("damaged")
+    shutil.rmtree(node.log.directory)
+    node.stored()
+    monkeypatch.setattr(node, "check", lambda: None)
+    assert await node.repair(whole) == []
+    assert node.stored() == whole.stored()
+
+
+@pytest.mark.parametrize("when", ["running", "killed"])
+@pytest.mark.parametrize("pattern", ["*.log", "0*", "*-checkpoint", "*"])
+async def test_the_files_of_another_log_with_the_same_offsets_are_not_served(pattern, when, tmp_path: Path) -> None:
+    whole, twin = filled(tmp_path), filled(tmp_path / "twin", partition=1)
+    twin.log.delete_records(61)
+    node, expected = whole.copy("damaged"), whole.state()
+    if when == "running":
+        node.stored()
+    for path in (path for path in twin.files[:-1] if path.match(pattern)):
+        shutil.copy(path, node.log.directory)
+    if when == "killed":
+        node.open()
+    assert node.stored().items() <= expected[1].items()
+    assert await node.repair(whole) == []
+    node.open()
+    assert (node.check(), node.state()) == ([], expected)
+
+
+@pytest.mark.parametrize("content", ["none", "another log's"])
+@pytest.mark.parametrize("offset", [101, 102, 226, 9999], ids=["in a batch", "between two", "in the last", "beyond"])
+def test_a_stray_segment_is_set_aside(offset: int, content: str, tmp_path: Path) -> None:
+    node = filled(tmp_path)
+    expected, stray = node.state(), Path(node.log.directory, f"{offset:020}.log")
+    data = b"" if content == "none" else build([Record(b"stray")], base_offset=offset, leader_epoch=2)
+    stray.write_bytes(data)
+    node.open()
+    assert (node.check(), node.log.facts.rebuilt, node.state()) == ([], [stray.name], expected)
+    assert stray.with_suffix(".log.stray").read_bytes() == data
+
+
+async def test_a_batch_that_crosses_the_end_of_a_hole_is_no_gap(tmp_path: Path) -> None:
+    whole = filled(tmp_path)
+    node = whole.copy("damaged")
+    node.log.files.delete_summary()  # without it, a stray segment is not recognised
+    inside = next(offset for offset in whole.stored() if offset > 100) + 1
+    Segment(node.log.directory, inside).create()
+    node.open()
+    assert await node.repair(whole) == node.log.missing_offsets != []
+    assert not node.log.was_compacted
+
+
+async def test_an_older_backup_of_the_directory_does_not_shorten_the_log(tmp_path: Path) -> None:
+    whole = filled(tmp_path)
+    backup = shutil.copytree(whole.log.directory, tmp_path / "backup")
+    for _ in range(60):
+        whole.log.append_as_leader(memoryview(build([Record(b"later")])), 5)
+    node = whole.copy("damaged")
+    shutil.rmtree(node.log.directory)
+    shutil.copytree(backup, node.log.directory)
+    node.open()
+    assert node.check() == [range(228, 288)]
+    assert await node.repair(whole) == []
     assert node.state() == whole.state()
 
 

@@ -191,13 +191,15 @@ async def test_a_reassigned_follower_counts_without_listing_the_partition_again(
 
 async def test_an_old_consumer_gets_no_bytes_of_a_batch_that_cannot_be_converted(apis: Any, tmp_path: Path) -> None:
     append(apis, 0)
-    Follower(apis).news({0: 1})
+    append(apis, 0)
+    Follower(apis).news({0: 2})
     segment = tmp_path / "t-0" / f"{0:020}.log"
-    damaged = bytearray(segment.read_bytes())
+    stored = segment.read_bytes()
+    first, damaged = stored[: len(stored) // 2], bytearray(stored[len(stored) // 2 :])
     damaged[22] |= 1  # the batch claims to be compressed with gzip
     damaged[17:21] = crc32c(damaged[21:]).to_bytes(4)  # as if its producer had sent it so
-    segment.write_bytes(damaged)
-    asked = FetchTopic(topic="t", partitions=[FetchPartition(partition=0, fetch_offset=0, partition_max_bytes=9999)])
+    segment.write_bytes(first + damaged)
+    asked = FetchTopic(topic="t", partitions=[FetchPartition(partition=0, fetch_offset=1, partition_max_bytes=9999)])
     request = FetchRequest(max_wait_ms=0, min_bytes=1, topics=[asked])
     answers: list[FetchResponse] = []
     pending = SimpleNamespace(answer=answers.append, frame=None)
