@@ -8,6 +8,7 @@ from functools import cache
 
 from brokerdemo.broker.storage.log_validator import LogSettings
 from brokerdemo.broker.storage.partition_log import PartitionLog
+from brokerdemo.broker.storage.segment import Segment
 from brokerdemo.broker.timers import wall_ms
 from brokerdemo.kafka import record_batch
 from brokerdemo.kafka.record_batch import BatchHeader, Buffer, Record
@@ -56,6 +57,13 @@ def note_write(log: PartitionLog, parts: Iterable[Buffer], *_arguments: object) 
     if log.directory in remembered and (new := decode(b"".join(parts))):
         earlier = [batch for batch in remembered[log.directory] if batch.end <= log.log_end_offset]
         remembered[log.directory] = earlier + new
+
+
+def note_compaction(log: PartitionLog, old: list[Segment], new: Segment) -> None:
+    """Remove the batches that compaction has removed from `remembered`."""
+    if batches := remembered.get(log.directory):
+        gaps = [range(*gap) for gap in (*new.indexes.gaps.items(), (new.end_offset, old[-1].end_offset))]
+        batches[:] = [batch for batch in batches if not any(batch.end - 1 in gap for gap in gaps)]
 
 
 def read_log(log: PartitionLog, offset: int, end: int) -> list[Batch]:

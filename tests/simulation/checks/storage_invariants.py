@@ -18,7 +18,7 @@ from tests.simulation.cluster import BrokerProcess, Observer
 from tests.simulation.hooks import before_each_call
 from tests.simulation.system.kernel import kernel
 
-from .committed_log import Batch, CommittedLog, note_write, outcomes_of, read_log, remembered
+from .committed_log import Batch, CommittedLog, note_compaction, note_write, outcomes_of, read_log, remembered
 from .replication_invariants import ReplicationInvariants
 
 
@@ -38,6 +38,7 @@ class StorageInvariants(Observer):
         before_each_call(PartitionLog, "cleanable_segments", self._note_policy)
         before_each_call(PartitionLog, "_advance_start", self._check_deletion)
         before_each_call(PartitionLog, "_write", note_write)
+        before_each_call(PartitionLog, "replace_segments", note_compaction)
         before_each_call(topics, "_delete_from", self._note_request)
         before_each_call(TransactionCoordinatorService, "process_outputs", self._check_coordinator)
 
