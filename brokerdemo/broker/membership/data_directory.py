@@ -167,6 +167,8 @@ class DataDirectory:
         page_cache = self._page_cache()
         if last is not None and not last.stopped_cleanly and not (page_cache and page_cache == last.page_cache):
             self.possible_loss = "a sync failed, or after an unclean stop the machine lost power or files were copied"
+            for path in power_cuts.summary_paths(self._path):
+                path.unlink()  # also those of the logs that the power cut has left without files
             for directory in power_cuts.log_directories(self._path):
                 if not last.incarnations:  # `syncing` has emptied the file
                     power_cuts.rewrite_unsynced(directory)
@@ -191,18 +193,21 @@ class DataDirectory:
         for path in power_cuts.summary_paths(self._path):
             if not (self._path / path.name).exists():  # its partition may never be opened again
                 path.unlink()
-        self._summarise_logs(checkpoint)
+        # The checkpoint leaves a user's copy of a log out, but a power cut may have emptied it.
+        listed = [self._path / f"{topic}-{number}" for topic, number, _ in checkpoint]
+        self._summarise_logs(power_cuts.log_directories(self._path) if self.possible_loss else listed)
 
-    def _summarise_logs(self, logs: Iterable[tuple[str, int, bytes]]) -> None:
+    def _summarise_logs(self, directories: Iterable[Path]) -> None:
         """Open each log that has no summary, as after a power cut or an upgrade, so that it gets one.
 
         That reads the whole log, which must not happen in the event loop of a registered broker.
         """
-        for topic, number, _ in logs:
-            files = LogDirectory(f"{self._path}/{topic}-{number}", b"")
+        for directory in directories:
+            files = LogDirectory(str(directory), b"")
             if not os.path.exists(files.summary_path) and (topic_id := files.stored_topic_id()) is not None:
+                topic, _, number = directory.name.rpartition("-")
                 with suppress(KafkaError):  # the replica manager meets the same error, and reports it
-                    PartitionLog.open(self._path, topic, number, topic_id, LogSettings()).close()
+                    PartitionLog.open(self._path, topic, int(number), topic_id, LogSettings()).close()
 
     def _check_summaries(self) -> str:
         """Describe a log that ends before its summary says. Return "" if there is none."""

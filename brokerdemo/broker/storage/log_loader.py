@@ -177,7 +177,7 @@ def _set_strays_aside(files: LogDirectory, summary: LogSummary, sizes: dict[int,
     covered_to = 0
     for offset, size in sorted(sizes.items()):
         segment, is_active = Segment(files.path, offset, size, facts), offset == summary.active_offset
-        is_misplaced = offset < covered_to or offset > max(covered_to, summary.end_offset)
+        is_misplaced = offset < covered_to or offset > max(covered_to, summary.end_offset, summary.active_offset)
         if is_misplaced and not is_active and not segment.has_own_summary():
             os.rename(segment.path, segment.path + STRAY)
             facts.note_rebuilt(segment.path)

@@ -143,6 +143,7 @@ class PartitionLog:
         self.files.written_epochs, self.files.epochs_checksum = [], 0
         self._unsaved_batches = 0
         self._unsaved_from = 0  # position in the last segment
+        self._has_unsaved_gap = False
 
     @property
     def leader_epochs(self) -> LeaderEpochs:
@@ -340,7 +341,8 @@ class PartitionLog:
         self._unsaved_batches += len(headers)
         unsaved_bytes = segment.size_bytes - self._unsaved_from
         much = self._unsaved_batches >= _UNSAVED_BATCHES_MAX or unsaved_bytes >= _UNSAVED_BYTES_MAX
-        if len(segment.indexes.gaps) > gaps or (much and self._unsaved_batches >= len(self.producers.producers)):
+        self._has_unsaved_gap |= len(segment.indexes.gaps) > gaps
+        if self._has_unsaved_gap or (much and self._unsaved_batches >= len(self.producers.producers)):
             self._save()
         self._write_summary()
 
@@ -381,8 +383,9 @@ class PartitionLog:
 
     def _write_summary(self) -> None:
         """Store the summary after a change. If that fails, the older one only makes the next start read more."""
-        with suppress(OSError):
-            self.files.write_summary(self._summary())
+        if not self._has_unsaved_gap:  # it would pass for a hole
+            with suppress(OSError):
+                self.files.write_summary(self._summary())
 
     def _save(self) -> None:
         """Write the active segment's indexes, the aborted transactions and a producer snapshot.
@@ -396,6 +399,7 @@ class PartitionLog:
         self._unsaved_from = self._segments.last.size_bytes
         with suppress(OSError):
             self._segments.last.write_indexes()
+            self._has_unsaved_gap = False
             self._producers.save(self._segments)
 
     # --- syncing

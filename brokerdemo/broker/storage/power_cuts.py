@@ -8,6 +8,7 @@ Kafka counterpart: LogManager.flushDirtyLogs and LogLoader.recoverLog.
 """
 
 import os
+import re
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -65,8 +66,9 @@ def log_directories(data_dir: Path) -> list[Path]:
 
 
 def summary_paths(data_dir: Path) -> list[Path]:
-    """Return the summaries of all logs, even of those whose directories are gone."""
-    return [data_dir / SUMMARIES / name for name in _names_in(data_dir / SUMMARIES) if name[-1].isdecimal()]
+    """Return the summaries of all logs, even of those whose directories are gone. A user's files are left out."""
+    names = (name for name in _names_in(data_dir / SUMMARIES) if re.fullmatch(r".+-\d+", name))
+    return [path for name in names if (path := data_dir / SUMMARIES / name).is_file()]
 
 
 def _names_in(directory: Path) -> list[str]:

@@ -263,8 +263,7 @@ def _complete_swap(new: Segment, first: Segment, merged: list[Segment]) -> None:
     _unlink(first.indexes.paths)
     for segment in merged:
         delete_segment(segment)
-    if merged:
-        sync_directory(Path(first.path).parent)
+    sync_directory(Path(first.path).parent)
     new.rename(first.path)
 
 

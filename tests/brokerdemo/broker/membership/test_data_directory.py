@@ -115,6 +115,19 @@ async def test_a_log_that_has_lost_records_after_its_checkpoint_is_not_intact(ha
     assert (path / "log-summaries/t-0").exists() == has_backup
 
 
+async def test_after_a_power_cut_exactly_the_logs_with_files_have_summaries(cluster: Cluster, tmp_path: Path) -> None:
+    await start(cluster.zk, tmp_path)
+    commit_record(tmp_path)
+    (await start(cluster.zk, tmp_path))[0].close()
+    await start(cluster.zk, tmp_path)
+    simulate_power_cut(tmp_path)
+    (tmp_path / HIGH_WATERMARKS).write_bytes(b"")
+    (tmp_path / "u-0").mkdir()
+    shutil.copy(tmp_path / "log-summaries/t-0", tmp_path / "log-summaries/u-0")
+    await start(cluster.zk, tmp_path)
+    assert [path.name for path in contents(tmp_path / "log-summaries")] == ["t-0"]
+
+
 async def test_a_kill_ends_the_series_of_clean_stops_and_a_new_session_does_not(
     cluster: Cluster, tmp_path: Path
 ) -> None:
@@ -218,6 +231,7 @@ async def test_the_directory_of_another_broker_is_refused_and_unchanged(
 async def test_the_files_of_a_user_survive_a_repair_and_the_deletion_of_a_log(cluster: Cluster, tmp_path: Path) -> None:
     in_log = ("notes.txt", "2024.log", "data.cleaned", "a.swap", "book.index", f"{0:020d}.log.bak", "my-checkpoint")
     names = ["do-not-delete/thesis.txt", "list-to-delete", "photos-2024/1.log", *(f"t-0/{name}" for name in in_log)]
+    names += ["log-summaries/t-0.bak1", "log-summaries/old-2026/notes.txt"]
     for path in (tmp_path / name for name in names):
         path.parent.mkdir(exist_ok=True)
         path.write_text("mine")

@@ -259,6 +259,19 @@ def test_a_gap_that_only_the_recovery_has_seen_is_no_hole_after_the_next_kill(tm
         assert (node.check(), node.log.log_end_offset) == ([], 8)
 
 
+def test_a_gap_that_a_full_disk_has_left_unrecorded_is_no_hole(tmp_path: Path, monkeypatch) -> None:
+    def fail(*_arguments: object) -> None:
+        raise OSError("the disk is full")
+
+    node = Node(tmp_path, COMPACTED)
+    monkeypatch.setattr(Segment, "write_indexes", fail)
+    for offset in (0, 5, 6):
+        node.log.append_as_follower(memoryview(build([Record(b"v")], base_offset=offset, leader_epoch=0)))
+    monkeypatch.undo()
+    node.open()
+    assert (node.check(), node.log.log_end_offset) == ([], 7)
+
+
 async def test_a_log_without_summaries_keeps_its_synced_records_after_a_damaged_one(tmp_path: Path) -> None:
     """Earlier releases wrote no summaries."""
     whole = filled(tmp_path)
