@@ -45,6 +45,11 @@ class Discard(enum.StrEnum):
 
     If the follower only truncated the newer record, it would have no record of the key, unlike the leader.
     """
+    DIVERGED_BEFORE_START = "diverged_before_start"
+    """An election has lost records, and the leader has deleted the offset at which the logs diverge.
+
+    It names its log start offset instead, so a truncation would keep some of the lost records.
+    """
     UNVERIFIABLE = "unverifiable"
     """The log ends with uncommitted records of an earlier leader, and the leader has deleted those offsets.
 
@@ -187,8 +192,12 @@ def _at_follower(partition: Partition, log: Log, data: PartitionData) -> Discard
     if data.error_code:
         return Discard.UNKNOWN if data.error_code == ErrorCode.OFFSET_OUT_OF_RANGE else None
     if data.diverging_epoch is not None:
-        is_affected = log.was_compacted and partition.predates_loss(partition.broker_id)
-        return Discard.COMPACTED_BY_LOST_RECORDS if is_affected else None
+        if not partition.predates_loss(partition.broker_id):
+            return None
+        if log.was_compacted:
+            return Discard.COMPACTED_BY_LOST_RECORDS
+        is_deleted = log.first_offset < data.diverging_epoch.end_offset <= data.log_start_offset
+        return Discard.DIVERGED_BEFORE_START if is_deleted else None
     is_end_deleted = partition.high_watermark < log.log_end_offset <= data.log_start_offset
     if is_end_deleted and log.leader_epochs.latest < partition.leader_epoch:
         return Discard.UNVERIFIABLE
@@ -208,7 +217,7 @@ def _batch_start(data: PartitionData, offset: int) -> int:
 def restart_offset(reason: Discard, log: Log, data: PartitionData) -> int:
     """Return the offset at which a follower's log restarts after the response `data` has made it discard the log."""
     match reason:
-        case Discard.COMPACTED_BY_LOST_RECORDS:
+        case Discard.COMPACTED_BY_LOST_RECORDS | Discard.DIVERGED_BEFORE_START:
             return 0
         case Discard.UNVERIFIABLE:
             return log.log_end_offset

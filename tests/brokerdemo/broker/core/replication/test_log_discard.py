@@ -117,6 +117,8 @@ AT_FOLLOWER = [
     (AFTER_LOSS | {"is_diverging": True}, None, None),
     (COMPACTED | AFTER_LOSS, None, None),
     (COMPACTED | AFTER_LOSS | {"is_diverging": True}, Discard.COMPACTED_BY_LOST_RECORDS, 0),
+    (AFTER_LOSS | {"is_diverging": True, "leader_start": 40}, Discard.DIVERGED_BEFORE_START, 0),
+    ({"is_diverging": True, "leader_start": 40}, None, None),
     ({"high_watermark": 49, "leader_start": 55}, Discard.UNVERIFIABLE, 50),
     ({"high_watermark": 49, "leader_start": 49}, None, None),
     ({"high_watermark": 49, "leader_start": 55, "last_epoch": 5}, None, None),
