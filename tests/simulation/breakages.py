@@ -162,7 +162,7 @@ BREAKAGES = {
         "brokerdemo.broker.replication.log_cleaner", {"-1) > record.offset:": "-1) >= record.offset:"}
     ),
     "keeps-gaps-of-lost-records": Breakage(
-        "brokerdemo.broker.core.replication.log_discard", {"is_affected = log.was_compacted": "is_affected = False"}
+        "brokerdemo.broker.core.replication.log_discard", {"if log.was_compacted:": "if False:"}
     ),
     "looks-up-topics-within-a-deadline": Breakage(
         "brokerdemo.broker.metadata.metadata_cache",
@@ -223,6 +223,8 @@ FOUND_BY_TEST = {
     "acknowledges-after-starting-over": _LOG_MODEL,
     "keeps-unverified-records": _LOG_MODEL,
     "stays-inside-a-batch": _LOG_MODEL,
+    # A start rebuilds the aborted transactions from the batches, so a cluster only reports damage.
+    "forgets-aborted-transactions": ("tests/brokerdemo/broker/replication/test_log_repair.py", "stray_segment"),
     "retries-failed-truncation": ("tests/brokerdemo/broker/storage/test_partition_log.py", "failed_truncation"),
     "keeps-deleted-logs-in-checkpoint": ("tests/brokerdemo/broker/replication/test_stray_logs.py", "at_once"),
     "opens-logs-before-settings": ("tests/brokerdemo/broker/config/test_settings.py", "no_default_retention"),
