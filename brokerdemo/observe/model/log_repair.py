@@ -60,7 +60,10 @@ class LogRepair:
     def _note_change(self, change: PartitionChange) -> None:
         before, after, t_ns = change.before, change.after, change.evidence["t_ns"]
         if after is None or self.broker not in after.replicas:
-            self.gone_ns = t_ns
+            if self.last_report:  # a move that has waited for the repair can end before the next check
+                self.repaired_ns = self.last_report["t_ns"]
+            else:
+                self.gone_ns = t_ns
             return
         if change.is_takeover:
             if self._leads and after.leader != self.broker and self.detected_ns:
