@@ -19,11 +19,11 @@ from brokerdemo.testing.judge.verdict import ACCEPTABLE
 lazy from brokerdemo.cli.explore_options import Options, new_exploration, resumed_exploration, save_progress
 lazy from brokerdemo.observe.sequence_diagram import render
 lazy from brokerdemo.testing.explore import exploration as explorer
-lazy from brokerdemo.testing.explore import report
-lazy from brokerdemo.testing.explore.description import Description
 lazy from brokerdemo.testing.explore.exploration import Exploration
-lazy from brokerdemo.testing.explore.outcomes import Outcome
-lazy from brokerdemo.testing.explore.progress import ProgressEstimator
+lazy from brokerdemo.testing.explore.reports import report
+lazy from brokerdemo.testing.explore.reports.description import Description
+lazy from brokerdemo.testing.explore.scheduling.progress import ProgressEstimator
+lazy from brokerdemo.testing.explore.verdicts.outcomes import Outcome
 lazy from brokerdemo.testing.harness.clients.watch import parse_expect
 lazy from brokerdemo.testing.harness.programs.run_variables import PORT_VARIABLE, RUN_VARIABLE
 

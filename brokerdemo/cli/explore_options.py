@@ -22,15 +22,15 @@ from brokerdemo.common.listeners import LOOPBACK
 from brokerdemo.common.suggestions import suggest
 from brokerdemo.kafka.client.connection import Address
 from brokerdemo.kafka.request_faults import INPUT, Point
-from brokerdemo.testing.explore import saved_progress
-from brokerdemo.testing.explore.clean_runs import CleanRuns
-from brokerdemo.testing.explore.destination import DESTINATION, parse_destination, parse_point
-from brokerdemo.testing.explore.execution import STOP_WITHIN_S, Subject
 from brokerdemo.testing.explore.exploration import Exploration
-from brokerdemo.testing.explore.outcomes import split_accepted
-from brokerdemo.testing.explore.plan import Plan
-from brokerdemo.testing.explore.saved_progress import SavedProgress
-from brokerdemo.testing.explore.service_input import ServiceInput
+from brokerdemo.testing.explore.planning.destination import DESTINATION, parse_destination, parse_point
+from brokerdemo.testing.explore.planning.plan import Plan
+from brokerdemo.testing.explore.reports import saved_progress
+from brokerdemo.testing.explore.reports.saved_progress import SavedProgress
+from brokerdemo.testing.explore.running.execution import STOP_WITHIN_S, Subject
+from brokerdemo.testing.explore.running.service_input import ServiceInput
+from brokerdemo.testing.explore.verdicts.clean_runs import CleanRuns
+from brokerdemo.testing.explore.verdicts.outcomes import split_accepted
 from brokerdemo.testing.harness.control.cluster_spec import ClusterSpec
 from brokerdemo.testing.harness.programs.service_spec import ServiceSpec
 

@@ -20,10 +20,10 @@ from brokerdemo.kafka.client import real_time as time
 from brokerdemo.kafka.request_faults import SIGNALS_CLIENT, Point
 from brokerdemo.pytest_plugin.explored_run import Options, Run, default_points, explored_run, why_impossible
 from brokerdemo.pytest_plugin.session import CRASHES, IN_USE, RUN, VARIANT
-from brokerdemo.testing.explore.destination import DESTINATION, DestinationPoint, parse_destination
-from brokerdemo.testing.explore.outcomes import Outcome, Results, split_accepted
-from brokerdemo.testing.explore.points import left_out_hang
-from brokerdemo.testing.explore.progress import ProgressEstimator
+from brokerdemo.testing.explore.planning.destination import DESTINATION, DestinationPoint, parse_destination
+from brokerdemo.testing.explore.planning.points import left_out_hang
+from brokerdemo.testing.explore.scheduling.progress import ProgressEstimator
+from brokerdemo.testing.explore.verdicts.outcomes import Outcome, Results, split_accepted
 from brokerdemo.testing.harness.clients.watch import NotPassed, Watch
 from brokerdemo.testing.harness.fixtures.synchronous_cluster import Brokers
 from brokerdemo.testing.judge.history import ProgramHistory

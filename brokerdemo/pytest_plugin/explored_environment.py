@@ -16,8 +16,8 @@ from brokerdemo.common.listeners import LOOPBACK
 from brokerdemo.kafka.client import real_time as time
 from brokerdemo.kafka.client.connection import Address
 from brokerdemo.kafka.request_faults import Point
-from brokerdemo.testing.explore.destination import DestinationObservations, DestinationPoint, parse_destination
-from brokerdemo.testing.explore.destination_proxy import DestinationProxy
+from brokerdemo.testing.explore.planning.destination import DestinationObservations, DestinationPoint, parse_destination
+from brokerdemo.testing.explore.running.destination_proxy import DestinationProxy
 from brokerdemo.testing.harness.observation.waiting import run_in_real_time
 from brokerdemo.testing.harness.programs.program import CHECK_WITHIN_S, Program, run_check
 from brokerdemo.testing.harness.programs.run_variables import DESTINATION_VARIABLE, RunVariables

@@ -16,9 +16,9 @@ from brokerdemo.kafka.client.client_config import parse_bootstrap
 from brokerdemo.kafka.request_faults import HOLDS, INPUT, Action, Point, Rule
 from brokerdemo.kafka.request_log_entry import LogEntry
 from brokerdemo.pytest_plugin.explored_environment import ProxiedDestination, explored_environment
-from brokerdemo.testing.explore.destination import DESTINATION
-from brokerdemo.testing.explore.open_transactions import is_time_to_abort, left_open
-from brokerdemo.testing.explore.points import destination_points, points_of
+from brokerdemo.testing.explore.planning.destination import DESTINATION
+from brokerdemo.testing.explore.planning.points import destination_points, points_of
+from brokerdemo.testing.explore.state.open_transactions import is_time_to_abort, left_open
 from brokerdemo.testing.harness.clients.request_log_tail import RequestLogTail
 from brokerdemo.testing.harness.clients.watch import Seen
 from brokerdemo.testing.harness.control.selected_request import RequestFault

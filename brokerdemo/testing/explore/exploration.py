@@ -17,12 +17,23 @@ import trio
 
 from brokerdemo.common.errors import ClusterError, cause
 from brokerdemo.kafka.request_faults import INPUT, ODD_INPUTS, Point
-from brokerdemo.testing.explore import capacity
-from brokerdemo.testing.explore.clean_runs import CleanRuns
-from brokerdemo.testing.explore.confirmation import SPARE_RUNS, spare_seconds
-from brokerdemo.testing.explore.controls import ISOLATION_RUNNERS, Controls
-from brokerdemo.testing.explore.description import Description, described
-from brokerdemo.testing.explore.evidence import (
+from brokerdemo.testing.explore.planning.plan import GracePeriod, Kind
+from brokerdemo.testing.explore.planning.points import (
+    destination_points,
+    early_commit_points,
+    early_commit_points_at_destination,
+    mid_batch_points,
+    points_of,
+)
+from brokerdemo.testing.explore.reports.description import Description, described
+from brokerdemo.testing.explore.running.execution import Subject
+from brokerdemo.testing.explore.scheduling import capacity
+from brokerdemo.testing.explore.scheduling.controls import ISOLATION_RUNNERS, Controls
+from brokerdemo.testing.explore.scheduling.runner_pool import HeadStart, Runner, RunnerPool
+from brokerdemo.testing.explore.state.run import Run
+from brokerdemo.testing.explore.verdicts.clean_runs import CleanRuns
+from brokerdemo.testing.explore.verdicts.confirmation import SPARE_RUNS, spare_seconds
+from brokerdemo.testing.explore.verdicts.evidence import (
     doubts,
     duplicates,
     evidence_of,
@@ -32,19 +43,13 @@ from brokerdemo.testing.explore.evidence import (
     refusals_in_outage,
     rests_on_timeout,
 )
-from brokerdemo.testing.explore.execution import Subject
-from brokerdemo.testing.explore.long_waits import control_grace, has_waited_long, longer_grace, may_have_ended_too_soon
-from brokerdemo.testing.explore.outcomes import Outcome, Results, Status, ended_too_soon, is_control_due
-from brokerdemo.testing.explore.plan import GracePeriod, Kind
-from brokerdemo.testing.explore.points import (
-    destination_points,
-    early_commit_points,
-    early_commit_points_at_destination,
-    mid_batch_points,
-    points_of,
+from brokerdemo.testing.explore.verdicts.long_waits import (
+    control_grace,
+    has_waited_long,
+    longer_grace,
+    may_have_ended_too_soon,
 )
-from brokerdemo.testing.explore.run import Run
-from brokerdemo.testing.explore.runner_pool import HeadStart, Runner, RunnerPool
+from brokerdemo.testing.explore.verdicts.outcomes import Outcome, Results, Status, ended_too_soon, is_control_due
 from brokerdemo.testing.explore.zookeeper.causes import classic_cause, may_be_harmless
 from brokerdemo.testing.explore.zookeeper.points import zookeeper_points
 from brokerdemo.testing.harness.control.cluster_spec import ClusterSpec

@@ -10,9 +10,9 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from brokerdemo.kafka.request_faults import SIGNALS_CLIENT, Action, Point
-from brokerdemo.testing.explore.plan import FIRST
-from brokerdemo.testing.explore.run import Run
-from brokerdemo.testing.explore.run_states import RunState
+from brokerdemo.testing.explore.planning.plan import FIRST
+from brokerdemo.testing.explore.state.run import Run
+from brokerdemo.testing.explore.state.run_states import RunState
 from brokerdemo.testing.explore.zookeeper.observations import ZooKeeperObservations
 from brokerdemo.testing.explore.zookeeper.repeated_writes import harm_of_repeat
 from brokerdemo.testing.explore.zookeeper.tree import parent_pattern, pattern

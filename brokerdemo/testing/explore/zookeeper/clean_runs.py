@@ -3,7 +3,7 @@
 from dataclasses import dataclass, field
 
 from brokerdemo.kafka.request_faults import Point
-from brokerdemo.testing.explore.plan import FIRST, Plan
+from brokerdemo.testing.explore.planning.plan import FIRST, Plan
 from brokerdemo.testing.explore.zookeeper.observations import ZooKeeperBaseline, ZooKeeperObservations
 from brokerdemo.testing.explore.zookeeper.points import winner_for
 from brokerdemo.testing.explore.zookeeper.tree import TreeReference

@@ -6,9 +6,9 @@ from collections.abc import Awaitable, Callable, Mapping
 import trio
 
 from brokerdemo.common.durations import NS_PER_S
-from brokerdemo.testing.explore.plan import FIRST
-from brokerdemo.testing.explore.run import Run
-from brokerdemo.testing.explore.run_states import RunState
+from brokerdemo.testing.explore.planning.plan import FIRST
+from brokerdemo.testing.explore.state.run import Run
+from brokerdemo.testing.explore.state.run_states import RunState
 from brokerdemo.testing.explore.zookeeper.interference import Interference
 from brokerdemo.testing.explore.zookeeper.server import LazyProxy, Server
 from brokerdemo.testing.harness.programs.program import CONNECT_VARIABLES, Program

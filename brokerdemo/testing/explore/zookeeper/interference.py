@@ -22,7 +22,7 @@ import trio
 
 from brokerdemo.common.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.kafka.request_faults import Action
-from brokerdemo.testing.explore.plan import FIRST
+from brokerdemo.testing.explore.planning.plan import FIRST
 from brokerdemo.testing.explore.zookeeper.observations import ZooKeeperObservations
 from brokerdemo.testing.explore.zookeeper.tree import parent_pattern
 from brokerdemo.testing.harness.programs.program import Program

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field, replace
 
 from brokerdemo.common.durations import NS_PER_S
 from brokerdemo.kafka.request_faults import Action
-from brokerdemo.testing.explore.plan import FIRST, Plan, with_margin
+from brokerdemo.testing.explore.planning.plan import FIRST, Plan, with_margin
 from brokerdemo.testing.explore.zookeeper.ownership import Ownership, UsualOwnership
 from brokerdemo.testing.explore.zookeeper.tree import Differences, TreeReference, Znode, parent_pattern, pattern
 from brokerdemo.testing.harness.zookeeper.history import Call, History

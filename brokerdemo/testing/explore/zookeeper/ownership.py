@@ -9,7 +9,7 @@ from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from brokerdemo.testing.explore.plan import FIRST
+from brokerdemo.testing.explore.planning.plan import FIRST
 from brokerdemo.testing.explore.zookeeper.tree import parent_pattern, pattern, shortened
 from brokerdemo.testing.harness.zookeeper.history import Call, Operation
 

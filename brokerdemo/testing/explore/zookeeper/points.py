@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 from brokerdemo.common.durations import NS_PER_MS
 from brokerdemo.kafka.request_faults import Action
-from brokerdemo.testing.explore.plan import FIRST
+from brokerdemo.testing.explore.planning.plan import FIRST
 from brokerdemo.testing.explore.zookeeper.observations import ZooKeeperObservations
 from brokerdemo.testing.explore.zookeeper.tree import parent_pattern, pattern
 from brokerdemo.testing.harness.zookeeper.history import Call

@@ -1,10 +1,10 @@
 """Plays the instances of a ZooKeeper program, the proxy and the execution against the state machine of a run."""
 
 from brokerdemo.common.durations import NS_PER_S
-from brokerdemo.testing.explore.clean_runs import CleanRuns
-from brokerdemo.testing.explore.evidence import evidence_of
-from brokerdemo.testing.explore.plan import Plan
-from brokerdemo.testing.explore.run_states import Step
+from brokerdemo.testing.explore.planning.plan import Plan
+from brokerdemo.testing.explore.state.run_states import Step
+from brokerdemo.testing.explore.verdicts.clean_runs import CleanRuns
+from brokerdemo.testing.explore.verdicts.evidence import evidence_of
 from brokerdemo.testing.explore.zookeeper.tree import Znode
 from brokerdemo.testing.harness.zookeeper.history import Call, Operation, Session
 from brokerdemo.testing.harness.zookeeper.points import parse_point

@@ -3,7 +3,7 @@
 import time
 from contextlib import nullcontext
 
-from brokerdemo.testing.explore.plan import FIRST
+from brokerdemo.testing.explore.planning.plan import FIRST
 from tests.brokerdemo.testing.judge.clients import Clients
 
 

@@ -1,11 +1,11 @@
 """A pool of runners that simulates its runs."""
 
 from brokerdemo.common.durations import NS_PER_S
-from brokerdemo.testing.explore.clean_runs import CleanRuns
-from brokerdemo.testing.explore.controls import Controls
-from brokerdemo.testing.explore.execution import Subject
 from brokerdemo.testing.explore.exploration import Exploration
-from brokerdemo.testing.explore.plan import Plan
+from brokerdemo.testing.explore.planning.plan import Plan
+from brokerdemo.testing.explore.running.execution import Subject
+from brokerdemo.testing.explore.scheduling.controls import Controls
+from brokerdemo.testing.explore.verdicts.clean_runs import CleanRuns
 from brokerdemo.testing.harness.control.cluster_spec import ClusterSpec
 from tests.brokerdemo.testing.explore.simulated_service import ORDERS, Service
 

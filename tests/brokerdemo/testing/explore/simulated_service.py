@@ -4,11 +4,11 @@ from dataclasses import replace
 from functools import cache
 
 from brokerdemo.common.durations import NS_PER_S
-from brokerdemo.testing.explore.clean_runs import CleanRuns
-from brokerdemo.testing.explore.evidence import evidence_of
-from brokerdemo.testing.explore.finishing import needs_comparison
-from brokerdemo.testing.explore.plan import FIRST, Baseline, Plan
-from brokerdemo.testing.explore.run_states import Step
+from brokerdemo.testing.explore.planning.plan import FIRST, Baseline, Plan
+from brokerdemo.testing.explore.state.finishing import needs_comparison
+from brokerdemo.testing.explore.state.run_states import Step
+from brokerdemo.testing.explore.verdicts.clean_runs import CleanRuns
+from brokerdemo.testing.explore.verdicts.evidence import evidence_of
 from brokerdemo.testing.harness.zookeeper.points import parse_point
 from brokerdemo.testing.judge.matching import TopicRecord
 from tests.brokerdemo.testing.judge.clients import Clients

@@ -1,13 +1,13 @@
 """Simulated programs that only write to Kafka, or only read from it."""
 
 from brokerdemo.common.durations import NS_PER_S
-from brokerdemo.testing.explore.clean_runs import CleanRuns
-from brokerdemo.testing.explore.destination import parse_point
-from brokerdemo.testing.explore.evidence import evidence_of
-from brokerdemo.testing.explore.offers import offered_records
-from brokerdemo.testing.explore.outcomes import Results
-from brokerdemo.testing.explore.plan import Plan
-from brokerdemo.testing.explore.run_states import Step
+from brokerdemo.testing.explore.planning.destination import parse_point
+from brokerdemo.testing.explore.planning.offers import offered_records
+from brokerdemo.testing.explore.planning.plan import Plan
+from brokerdemo.testing.explore.state.run_states import Step
+from brokerdemo.testing.explore.verdicts.clean_runs import CleanRuns
+from brokerdemo.testing.explore.verdicts.evidence import evidence_of
+from brokerdemo.testing.explore.verdicts.outcomes import Results
 from tests.brokerdemo.testing.explore.simulated_service import ORDERS, Service
 
 NUMBERS = range(100_001, 100_013)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from brokerdemo.testing.explore.run_states import Step
+from brokerdemo.testing.explore.state.run_states import Step
 from tests.brokerdemo.testing.explore.simulated_service import DROPPED, REJECTED, Service, clean_runs, faulty, slow
 
 

@@ -13,14 +13,14 @@ import trio.testing
 
 from brokerdemo.common.durations import NS_PER_S
 from brokerdemo.common.errors import Code, cause
-from brokerdemo.testing.explore import execution
-from brokerdemo.testing.explore.clean_runs import CleanRuns
-from brokerdemo.testing.explore.controls import Controls
-from brokerdemo.testing.explore.destination import parse_point
-from brokerdemo.testing.explore.evidence import evidence_of
-from brokerdemo.testing.explore.execution import Execution, SetupError, Subject
-from brokerdemo.testing.explore.plan import Plan
-from brokerdemo.testing.explore.runner_pool import HeadStart
+from brokerdemo.testing.explore.planning.destination import parse_point
+from brokerdemo.testing.explore.planning.plan import Plan
+from brokerdemo.testing.explore.running import execution
+from brokerdemo.testing.explore.running.execution import Execution, SetupError, Subject
+from brokerdemo.testing.explore.scheduling.controls import Controls
+from brokerdemo.testing.explore.scheduling.runner_pool import HeadStart
+from brokerdemo.testing.explore.verdicts.clean_runs import CleanRuns
+from brokerdemo.testing.explore.verdicts.evidence import evidence_of
 from brokerdemo.testing.explore.zookeeper.server import Server
 from brokerdemo.testing.harness.programs.feed import Feed
 from brokerdemo.testing.harness.programs.service_spec import ServiceSpec

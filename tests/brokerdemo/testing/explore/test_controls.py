@@ -7,11 +7,11 @@ import trio
 import trio.testing
 
 from brokerdemo.common.errors import ClusterError
-from brokerdemo.testing.explore import report
-from brokerdemo.testing.explore.capacity import Load, affordable_jobs, free_bytes, waiting_jobs
-from brokerdemo.testing.explore.clean_runs import CHECK_CANNOT_FAIL
-from brokerdemo.testing.explore.run_states import Step
-from brokerdemo.testing.explore.runner_pool import Turns
+from brokerdemo.testing.explore.reports import report
+from brokerdemo.testing.explore.scheduling.capacity import Load, affordable_jobs, free_bytes, waiting_jobs
+from brokerdemo.testing.explore.scheduling.runner_pool import Turns
+from brokerdemo.testing.explore.state.run_states import Step
+from brokerdemo.testing.explore.verdicts.clean_runs import CHECK_CANNOT_FAIL
 from brokerdemo.testing.harness.zookeeper.history import Call, Operation
 from tests.brokerdemo.testing.explore.simulated_pool import calibrated, sink
 from tests.brokerdemo.testing.explore.simulated_service import Service, healthy

@@ -9,11 +9,11 @@ import pytest
 import trio
 
 from brokerdemo.common.durations import NS_PER_S
-from brokerdemo.testing.explore.clean_runs import CleanRuns
-from brokerdemo.testing.explore.evidence import evidence_of
-from brokerdemo.testing.explore.execution import Execution, Subject
-from brokerdemo.testing.explore.plan import FIRST, Baseline, Kind, Plan
-from brokerdemo.testing.explore.run_states import RunState
+from brokerdemo.testing.explore.planning.plan import FIRST, Baseline, Kind, Plan
+from brokerdemo.testing.explore.running.execution import Execution, Subject
+from brokerdemo.testing.explore.state.run_states import RunState
+from brokerdemo.testing.explore.verdicts.clean_runs import CleanRuns
+from brokerdemo.testing.explore.verdicts.evidence import evidence_of
 from brokerdemo.testing.explore.zookeeper import interference
 from brokerdemo.testing.explore.zookeeper.observations import ZooKeeperBaseline
 from brokerdemo.testing.explore.zookeeper.server import Server

@@ -4,7 +4,7 @@ import json
 import time
 from types import SimpleNamespace
 
-from brokerdemo.testing.explore.kafka_driver import KafkaDriver
+from brokerdemo.testing.explore.running.kafka_driver import KafkaDriver
 
 
 def test_a_late_response_to_the_previous_run_is_no_request_of_this_run(tmp_path):

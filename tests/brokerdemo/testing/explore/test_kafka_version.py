@@ -3,7 +3,7 @@
 import pytest
 
 from brokerdemo.cluster.up_options import UpOptions
-from brokerdemo.testing.explore import report
+from brokerdemo.testing.explore.reports import report
 from brokerdemo.testing.harness.control.cluster_spec import ClusterSpec
 from tests.brokerdemo.testing.explore.simulated_pool import calibrated
 

@@ -9,11 +9,11 @@ import pytest
 
 from brokerdemo.cli.explore_options import Options, new_exploration, resumed_exploration, save_progress
 from brokerdemo.common.errors import ClusterError, Code
-from brokerdemo.testing.explore import report
-from brokerdemo.testing.explore.description import described
-from brokerdemo.testing.explore.destination import parse_point
-from brokerdemo.testing.explore.outcomes import Results
-from brokerdemo.testing.explore.progress import ProgressEstimator
+from brokerdemo.testing.explore.planning.destination import parse_point
+from brokerdemo.testing.explore.reports import report
+from brokerdemo.testing.explore.reports.description import described
+from brokerdemo.testing.explore.scheduling.progress import ProgressEstimator
+from brokerdemo.testing.explore.verdicts.outcomes import Results
 from brokerdemo.testing.judge.verdict import Evidence
 from tests.brokerdemo.testing.explore.simulated_pool import calibrated, sink
 from tests.brokerdemo.testing.explore.simulated_shapes import failed_at_held_write

@@ -5,9 +5,9 @@ from itertools import chain, repeat
 import pytest
 
 from brokerdemo.kafka.request_faults import Point
-from brokerdemo.testing.explore import failure_details
-from brokerdemo.testing.explore.execution import Subject
 from brokerdemo.testing.explore.exploration import Exploration, _Explorer
+from brokerdemo.testing.explore.reports import failure_details
+from brokerdemo.testing.explore.running.execution import Subject
 from brokerdemo.testing.harness.control.cluster_spec import ClusterSpec
 from tests.brokerdemo.testing.explore.simulated_service import Service, clean_runs, idle_for
 from tests.brokerdemo.testing.explore.simulated_shapes import Api, api

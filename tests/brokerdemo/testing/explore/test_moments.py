@@ -2,8 +2,8 @@
 
 import pytest
 
-from brokerdemo.testing.explore.points import early_commit_points
-from brokerdemo.testing.explore.run_states import Step
+from brokerdemo.testing.explore.planning.points import early_commit_points
+from brokerdemo.testing.explore.state.run_states import Step
 from brokerdemo.testing.judge.known_bugs import hangs_by_chance
 from tests.brokerdemo.testing.explore.simulated_service import Service, clean_runs, faulty, healthy
 from tests.brokerdemo.testing.judge.clients import Clients

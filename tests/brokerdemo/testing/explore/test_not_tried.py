@@ -2,7 +2,7 @@
 
 import pytest
 
-from brokerdemo.testing.explore import report
+from brokerdemo.testing.explore.reports import report
 from tests.brokerdemo.testing.explore.simulated_pool import calibrated
 
 

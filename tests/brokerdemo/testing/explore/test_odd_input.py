@@ -8,7 +8,7 @@ from confluent_kafka import Consumer, TopicPartition
 from brokerdemo.kafka.client.admin import connected
 from brokerdemo.kafka.client.client_config import parse_bootstrap
 from brokerdemo.kafka.request_faults import Action
-from brokerdemo.testing.explore.odd_input import write_odd_input
+from brokerdemo.testing.explore.running.odd_input import write_odd_input
 from brokerdemo.testing.harness.programs.feed import Feed
 
 

@@ -21,7 +21,7 @@ from brokerdemo.kafka.client.admin import connected
 from brokerdemo.kafka.client.client_config import parse_bootstrap
 from brokerdemo.kafka.errors import KafkaError
 from brokerdemo.kafka.request_faults import Action
-from brokerdemo.testing.explore.plan import FIRST
+from brokerdemo.testing.explore.planning.plan import FIRST
 from brokerdemo.testing.explore.zookeeper.interference import UNAWARE_S
 from brokerdemo.testing.explore.zookeeper.observations import ZooKeeperObservations
 from brokerdemo.testing.explore.zookeeper.points import zookeeper_points

@@ -12,14 +12,14 @@ from brokerdemo.cli.explore_options import Options, new_exploration, resumed_exp
 from brokerdemo.common.errors import Code
 from brokerdemo.kafka.request_faults import Point
 from brokerdemo.pytest_plugin.explored_run import default_points
-from brokerdemo.testing.explore import report
-from brokerdemo.testing.explore.description import described
-from brokerdemo.testing.explore.evidence import evidence_of, refusals_in_outage
-from brokerdemo.testing.explore.failure_details import advice, details, symptoms
-from brokerdemo.testing.explore.outcomes import Results, Status
-from brokerdemo.testing.explore.plan import FIRST
-from brokerdemo.testing.explore.points import points_of
-from brokerdemo.testing.explore.run_states import Step
+from brokerdemo.testing.explore.planning.plan import FIRST
+from brokerdemo.testing.explore.planning.points import points_of
+from brokerdemo.testing.explore.reports import report
+from brokerdemo.testing.explore.reports.description import described
+from brokerdemo.testing.explore.reports.failure_details import advice, details, symptoms
+from brokerdemo.testing.explore.state.run_states import Step
+from brokerdemo.testing.explore.verdicts.evidence import evidence_of, refusals_in_outage
+from brokerdemo.testing.explore.verdicts.outcomes import Results, Status
 from brokerdemo.testing.judge.verdict import Evidence, parse_accepted
 from tests.brokerdemo.testing.explore.simulated_service import Service, faulty, healthy
 

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from brokerdemo.kafka.request_faults import Point
-from brokerdemo.testing.explore.outcomes import Results, Status, split_accepted
+from brokerdemo.testing.explore.verdicts.outcomes import Results, Status, split_accepted
 from brokerdemo.testing.judge.verdict import Evidence
 from tests.tables import case, cases
 

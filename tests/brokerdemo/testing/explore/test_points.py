@@ -3,7 +3,7 @@
 import pytest
 
 from brokerdemo.common.durations import NS_PER_S
-from brokerdemo.testing.explore.points import early_commit_points, left_out_hang, points_of
+from brokerdemo.testing.explore.planning.points import early_commit_points, left_out_hang, points_of
 from tests.brokerdemo.testing.judge.clients import Clients
 
 

@@ -6,8 +6,8 @@ from dataclasses import replace
 import pytest
 
 from brokerdemo.common.durations import NS_PER_S
-from brokerdemo.testing.explore.plan import Baseline, Kind
-from brokerdemo.testing.explore.run_states import Step
+from brokerdemo.testing.explore.planning.plan import Baseline, Kind
+from brokerdemo.testing.explore.state.run_states import Step
 from brokerdemo.testing.judge.matching import TopicRecord
 from tests.brokerdemo.testing.explore.simulated_service import (
     KILLED,

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from brokerdemo.testing.explore.project_files import missed_file, with_absolute_paths
-from brokerdemo.testing.explore.run_files import RunFiles
+from brokerdemo.testing.explore.running.project_files import missed_file, with_absolute_paths
+from brokerdemo.testing.explore.running.run_files import RunFiles
 from brokerdemo.testing.harness.programs import tree_size
 
 FILES = {

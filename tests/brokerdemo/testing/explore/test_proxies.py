@@ -8,10 +8,10 @@ import trio
 
 from brokerdemo.common.errors import Code, cause
 from brokerdemo.kafka.frames import REQUEST_HEADER, SIZE
-from brokerdemo.testing.explore.destination import DestinationObservations, parse_destination, parse_point
-from brokerdemo.testing.explore.destination_proxy import DestinationProxy
-from brokerdemo.testing.explore.feed_proxy import start_feed_proxy
-from brokerdemo.testing.explore.points import destination_points
+from brokerdemo.testing.explore.planning.destination import DestinationObservations, parse_destination, parse_point
+from brokerdemo.testing.explore.planning.points import destination_points
+from brokerdemo.testing.explore.running.destination_proxy import DestinationProxy
+from brokerdemo.testing.explore.running.feed_proxy import start_feed_proxy
 from brokerdemo.testing.harness.programs.run_variables import free_port
 
 ONLY_LINUX = pytest.mark.skipif(sys.platform != "linux", reason="other systems have one loopback address")

@@ -6,8 +6,8 @@ from random import choices
 import pytest
 
 from brokerdemo.kafka.request_faults import Point
-from brokerdemo.testing.explore import report
-from brokerdemo.testing.explore.failure_details import _named, _on_wrong_content
+from brokerdemo.testing.explore.reports import report
+from brokerdemo.testing.explore.reports.failure_details import _named, _on_wrong_content
 from brokerdemo.testing.judge.matching import TopicRecord
 from brokerdemo.testing.judge.verdict import Evidence
 from tests.brokerdemo.testing.explore.simulated_pool import calibrated

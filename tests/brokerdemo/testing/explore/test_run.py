@@ -7,11 +7,11 @@ import pytest
 from brokerdemo.common.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.kafka.request_faults import Point
-from brokerdemo.testing.explore.clean_run_problems import problem_of
-from brokerdemo.testing.explore.clean_runs import CleanRuns
-from brokerdemo.testing.explore.evidence import may_depend_on_timing, surplus, twice
-from brokerdemo.testing.explore.plan import Baseline, GracePeriod, Kind, Plan, batch_ends
-from brokerdemo.testing.explore.run_states import Step
+from brokerdemo.testing.explore.planning.plan import Baseline, GracePeriod, Kind, Plan, batch_ends
+from brokerdemo.testing.explore.state.run_states import Step
+from brokerdemo.testing.explore.verdicts.clean_run_problems import problem_of
+from brokerdemo.testing.explore.verdicts.clean_runs import CleanRuns
+from brokerdemo.testing.explore.verdicts.evidence import may_depend_on_timing, surplus, twice
 from brokerdemo.testing.judge.findings import Findings
 from brokerdemo.testing.judge.matching import TopicRecord
 from brokerdemo.testing.judge.reference import BY_CHECK, BY_CONTENT, Difference

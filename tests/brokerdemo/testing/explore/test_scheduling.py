@@ -10,14 +10,15 @@ from trio.testing import MockClock
 
 from brokerdemo.common.durations import NS_PER_S
 from brokerdemo.common.errors import Code
-from brokerdemo.testing.explore import capacity, exploration, runner_pool
-from brokerdemo.testing.explore.clean_runs import CleanRuns
-from brokerdemo.testing.explore.destination import parse_point
-from brokerdemo.testing.explore.execution import SetupError, Subject
+from brokerdemo.testing.explore import exploration
 from brokerdemo.testing.explore.exploration import Exploration
-from brokerdemo.testing.explore.outcomes import Status
-from brokerdemo.testing.explore.plan import Plan
-from brokerdemo.testing.explore.run_states import Step
+from brokerdemo.testing.explore.planning.destination import parse_point
+from brokerdemo.testing.explore.planning.plan import Plan
+from brokerdemo.testing.explore.running.execution import SetupError, Subject
+from brokerdemo.testing.explore.scheduling import capacity, runner_pool
+from brokerdemo.testing.explore.state.run_states import Step
+from brokerdemo.testing.explore.verdicts.clean_runs import CleanRuns
+from brokerdemo.testing.explore.verdicts.outcomes import Status
 from brokerdemo.testing.harness.control.cluster_spec import ClusterSpec
 from brokerdemo.testing.judge.verdict import Verdict
 from tests.brokerdemo.testing.explore.simulated_service import ORDERS, Service
@@ -93,7 +94,9 @@ def explored(monkeypatch, tmp_path):
     monkeypatch.setattr(exploration, "RunnerPool", SimulatedPool)
     monkeypatch.setattr(exploration._Explorer, "_points", lambda *_: POINTS)
     monkeypatch.setattr(runner_pool, "_cpu_seconds", lambda _: 0)
-    monkeypatch.setattr("brokerdemo.testing.explore.controls.cpu_seconds", lambda: 1 + trio.current_time() / 1000)
+    monkeypatch.setattr(
+        "brokerdemo.testing.explore.scheduling.controls.cpu_seconds", lambda: 1 + trio.current_time() / 1000
+    )
     monkeypatch.setattr(capacity.Load, "per_core", 0)
     monkeypatch.setattr(capacity, "waiting_jobs", lambda *_: WAITING_JOBS)
 

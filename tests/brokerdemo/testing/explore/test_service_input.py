@@ -10,7 +10,7 @@ import pytest
 
 from brokerdemo.cli.explore_options import Options, new_exploration
 from brokerdemo.common.errors import ClusterError
-from brokerdemo.testing.explore import report
+from brokerdemo.testing.explore.reports import report
 from brokerdemo.testing.judge.matching import TopicRecord, match
 
 SERVICE = {"command": "./shop", "reads": ["orders"], "writes": ["invoices"]}

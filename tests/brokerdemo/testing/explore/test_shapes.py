@@ -5,15 +5,19 @@ from math import inf
 import pytest
 
 from brokerdemo.common.durations import NS_PER_MS, NS_PER_S
-from brokerdemo.testing.explore import failure_details
-from brokerdemo.testing.explore.clean_run_problems import problem_of
-from brokerdemo.testing.explore.clean_runs import CleanRuns
-from brokerdemo.testing.explore.destination import parse_point
-from brokerdemo.testing.explore.failure_diagram import diagram
-from brokerdemo.testing.explore.feeding import reaction_wait_ns, wants_input_before_fault
-from brokerdemo.testing.explore.plan import Baseline, Kind, Plan
-from brokerdemo.testing.explore.points import destination_points, early_commit_points_at_destination, mid_batch_points
-from brokerdemo.testing.explore.run_states import RunState, Step
+from brokerdemo.testing.explore.planning.destination import parse_point
+from brokerdemo.testing.explore.planning.plan import Baseline, Kind, Plan
+from brokerdemo.testing.explore.planning.points import (
+    destination_points,
+    early_commit_points_at_destination,
+    mid_batch_points,
+)
+from brokerdemo.testing.explore.reports import failure_details
+from brokerdemo.testing.explore.reports.failure_diagram import diagram
+from brokerdemo.testing.explore.state.feeding import reaction_wait_ns, wants_input_before_fault
+from brokerdemo.testing.explore.state.run_states import RunState, Step
+from brokerdemo.testing.explore.verdicts.clean_run_problems import problem_of
+from brokerdemo.testing.explore.verdicts.clean_runs import CleanRuns
 from tests.brokerdemo.testing.explore.simulated_service import DROPPED, KILLED, Service, clean_runs
 from tests.brokerdemo.testing.explore.simulated_shapes import (
     NUMBERS,

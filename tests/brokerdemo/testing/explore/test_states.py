@@ -4,9 +4,9 @@ from dataclasses import replace
 
 import pytest
 
-from brokerdemo.testing.explore.evidence import rests_on_timeout
-from brokerdemo.testing.explore.plan import FIRST
-from brokerdemo.testing.explore.run_states import TRANSITIONS, Event, RunState
+from brokerdemo.testing.explore.planning.plan import FIRST
+from brokerdemo.testing.explore.state.run_states import TRANSITIONS, Event, RunState
+from brokerdemo.testing.explore.verdicts.evidence import rests_on_timeout
 from tests.brokerdemo.testing.explore.scripted_instances import Script, clean_runs
 
 REGISTERS = "1 create /members/m- ephemeral sequence"

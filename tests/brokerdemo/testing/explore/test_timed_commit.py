@@ -6,11 +6,11 @@ import pytest
 
 from brokerdemo.common.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.kafka.request_faults import Point
-from brokerdemo.testing.explore.confirmation import point_to_confirm
-from brokerdemo.testing.explore.evidence import evidence_of, is_void
-from brokerdemo.testing.explore.plan import Kind
-from brokerdemo.testing.explore.points import points_of
-from brokerdemo.testing.explore.run_states import Step
+from brokerdemo.testing.explore.planning.plan import Kind
+from brokerdemo.testing.explore.planning.points import points_of
+from brokerdemo.testing.explore.state.run_states import Step
+from brokerdemo.testing.explore.verdicts.confirmation import point_to_confirm
+from brokerdemo.testing.explore.verdicts.evidence import evidence_of, is_void
 from tests.brokerdemo.testing.explore.simulated_service import Service, clean_runs, healthy
 
 KILL = "OffsetCommit#2:after:kill_client=1ms"

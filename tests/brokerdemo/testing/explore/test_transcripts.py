@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from brokerdemo.testing.explore.long_waits import control_grace
-from brokerdemo.testing.explore.run_states import Step
+from brokerdemo.testing.explore.state.run_states import Step
+from brokerdemo.testing.explore.verdicts.long_waits import control_grace
 from tests.brokerdemo.testing.explore.simulated_service import ORDERS, Service, clean_runs, idle_for
 from tests.brokerdemo.testing.explore.simulated_shapes import NUMBERS, Api, api, learned, ship
 

@@ -5,11 +5,11 @@ from dataclasses import replace
 import pytest
 
 from brokerdemo.common.durations import NS_PER_MS, NS_PER_S
-from brokerdemo.testing.explore import failure_details
-from brokerdemo.testing.explore.clean_runs import CleanRuns
-from brokerdemo.testing.explore.finishing import needs_comparison
-from brokerdemo.testing.explore.plan import Baseline, GracePeriod, Kind, Plan
-from brokerdemo.testing.explore.run_states import Step
+from brokerdemo.testing.explore.planning.plan import Baseline, GracePeriod, Kind, Plan
+from brokerdemo.testing.explore.reports import failure_details
+from brokerdemo.testing.explore.state.finishing import needs_comparison
+from brokerdemo.testing.explore.state.run_states import Step
+from brokerdemo.testing.explore.verdicts.clean_runs import CleanRuns
 from tests.brokerdemo.testing.explore.simulated_service import (
     DROPPED,
     KILLED,

@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from brokerdemo.testing.explore.working_directory import FileWatcher, files_open_outside
+from brokerdemo.testing.explore.running.working_directory import FileWatcher, files_open_outside
 
 
 def test_a_scan_notices_new_and_written_files(tmp_path):

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from brokerdemo.common.errors import Code
-from brokerdemo.testing.explore.outcomes import Results
-from brokerdemo.testing.explore.plan import FIRST
+from brokerdemo.testing.explore.planning.plan import FIRST
+from brokerdemo.testing.explore.verdicts.outcomes import Results
 from brokerdemo.testing.explore.zookeeper.causes import may_be_harmless
 from brokerdemo.testing.explore.zookeeper.observations import ZooKeeperBaseline, ZooKeeperObservations
 from brokerdemo.testing.explore.zookeeper.points import winner_for, zookeeper_points

@@ -5,8 +5,8 @@ from unittest.mock import ANY
 
 import pytest
 
-from brokerdemo.testing.explore.outcomes import Results
-from brokerdemo.testing.explore.plan import FIRST, Plan
+from brokerdemo.testing.explore.planning.plan import FIRST, Plan
+from brokerdemo.testing.explore.verdicts.outcomes import Results
 from brokerdemo.testing.explore.zookeeper.clean_runs import ZooKeeperCleanRuns
 from brokerdemo.testing.explore.zookeeper.observations import ZooKeeperBaseline, ZooKeeperObservations
 from brokerdemo.testing.explore.zookeeper.points import winner_for, zookeeper_points

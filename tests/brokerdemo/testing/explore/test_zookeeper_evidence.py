@@ -5,11 +5,11 @@ from unittest.mock import Mock
 import pytest
 
 from brokerdemo.common.durations import NS_PER_S
-from brokerdemo.testing.explore.clean_run_problems import problem_of
-from brokerdemo.testing.explore.clean_runs import CHECK_CANNOT_FAIL, CleanRuns
-from brokerdemo.testing.explore.evidence import evidence_of, may_depend_on_timing
-from brokerdemo.testing.explore.plan import FIRST, Baseline, Plan
-from brokerdemo.testing.explore.run_states import Step
+from brokerdemo.testing.explore.planning.plan import FIRST, Baseline, Plan
+from brokerdemo.testing.explore.state.run_states import Step
+from brokerdemo.testing.explore.verdicts.clean_run_problems import problem_of
+from brokerdemo.testing.explore.verdicts.clean_runs import CHECK_CANNOT_FAIL, CleanRuns
+from brokerdemo.testing.explore.verdicts.evidence import evidence_of, may_depend_on_timing
 from brokerdemo.testing.explore.zookeeper.observations import ZooKeeperBaseline
 from brokerdemo.testing.explore.zookeeper.ownership import Ownership, UsualOwnership
 from brokerdemo.testing.explore.zookeeper.tree import TreeReference, Znode

@@ -1,6 +1,6 @@
 """Observations and trees of invented runs against ZooKeeper."""
 
-from brokerdemo.testing.explore.plan import FIRST, Plan
+from brokerdemo.testing.explore.planning.plan import FIRST, Plan
 from brokerdemo.testing.explore.zookeeper.observations import ZooKeeperObservations
 from brokerdemo.testing.explore.zookeeper.tree import Znode
 from brokerdemo.testing.harness.zookeeper.history import Call, Operation
