@@ -319,7 +319,6 @@ def _subject(options: Options, origin: Path | None, *, has_slow_failovers: bool)
         stop_within_s=STOP_WITHIN_S if stop_within_ms is None else stop_within_ms / 1000,
         check=options.check,
         setup=options.setup,
-        feed_command=options.feed_command,
         destination=_destination(options.destination),
         host=LOOPBACK if options.host in ("", "localhost") else options.host,
         proxy_host=options.proxy_host or LOOPBACK,

@@ -21,7 +21,6 @@ from brokerdemo.common.visible_text import visible_lines
 from brokerdemo.pytest_plugin import summary
 from brokerdemo.pytest_plugin.session import external_options
 from brokerdemo.testing.certify.certification import certify_on
-from brokerdemo.testing.certify.deployment import FIRST
 from brokerdemo.testing.certify.options import for_service
 from brokerdemo.testing.certify.report import Certified, Report
 from brokerdemo.testing.harness.control.cluster_arguments import options_of
@@ -57,7 +56,7 @@ class Certify:
         self._new_cluster = new_cluster
         self._directories = directories
         self._variables = RunVariables()
-        self.port = int(self._variables.of_instance(FIRST)[PORT_VARIABLE])
+        self.port = int(self._variables.of_instance()[PORT_VARIABLE])
         """A free port, which the service gets in `$BROKERDEMO_PORT`."""
         self.bootstrap = ""
         """The address of the brokers during a call, for a `feed` or a `check` that is a function."""

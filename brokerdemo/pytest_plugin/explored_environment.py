@@ -19,8 +19,8 @@ from brokerdemo.kafka.request_faults import Point
 from brokerdemo.testing.explore.planning.destination import DestinationObservations, DestinationPoint, parse_destination
 from brokerdemo.testing.explore.running.destination_proxy import DestinationProxy
 from brokerdemo.testing.harness.observation.waiting import run_in_real_time
-from brokerdemo.testing.harness.programs.program import CHECK_WITHIN_S, Program, run_check
 from brokerdemo.testing.harness.programs.run_variables import DESTINATION_VARIABLE, RunVariables
+from brokerdemo.testing.harness.programs.service_runner import ServiceRunner
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,7 +61,7 @@ def explored_environment(
     `host` is the address on which the proxy listens.
     """
     with pytest.MonkeyPatch.context() as patch, _without_fork_server(), ExitStack() as stack:
-        for name, value in RunVariables().of_instance("1").items():
+        for name, value in RunVariables().of_instance().items():
             patch.setenv(name, value)
         if destination:
             patch.setenv(DESTINATION_VARIABLE, destination)
@@ -89,8 +89,8 @@ def _without_fork_server() -> Iterator[None]:
 
 def _set_up(command: str) -> None:
     with tempfile.TemporaryDirectory() as directory, ThreadPoolExecutor(1) as thread:
-        program = Program(command, "", Path(directory, "setup.txt"))
-        failure = thread.submit(run_in_real_time, run_check, program, CHECK_WITHIN_S, "the setup").result()
+        runner = ServiceRunner("", Path(directory), lambda **_: ("", {}))  # the test has no cluster yet
+        failure = thread.submit(lambda: run_in_real_time(runner.set_up, command)).result()
     if failure:
         pytest.fail(f"@pytest.mark.explore: the setup failed\n{failure}", pytrace=False)
 

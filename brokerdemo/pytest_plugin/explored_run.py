@@ -12,6 +12,7 @@ import pytest
 from brokerdemo.cluster import state_dir
 from brokerdemo.common.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.kafka.client import real_time as time
+from brokerdemo.kafka.client.admin import connected
 from brokerdemo.kafka.client.client_config import parse_bootstrap
 from brokerdemo.kafka.request_faults import HOLDS, INPUT, Action, Point, Rule
 from brokerdemo.kafka.request_log_entry import LogEntry
@@ -25,7 +26,8 @@ from brokerdemo.testing.harness.control.selected_request import RequestFault
 from brokerdemo.testing.harness.fixtures.synchronous_cluster import Brokers
 from brokerdemo.testing.harness.observation.waiting import run_in_real_time
 from brokerdemo.testing.harness.programs.program import STOPPED
-from brokerdemo.testing.harness.programs.service import Service, forget_dead_clients
+from brokerdemo.testing.harness.programs.service import Service, own_addresses
+from brokerdemo.testing.harness.programs.service_runner import ServiceRunner
 from brokerdemo.testing.judge.history import ProgramHistory
 from brokerdemo.testing.judge.identifiers import Decode, IdOf
 
@@ -258,13 +260,11 @@ class _FaultDriver:
         """Start services again, and spare them the timeouts of their dead processes' group members and transactions."""
         self.record_requests()
         killed_ns = time.monotonic_ns()
-        self._forget_dead_clients(lambda entry: not entry.transactional_id)
+        run_in_real_time(self._evict)
         fault.release()
         for service in services:
             service.start()
-        open_ids = self._wait_for_transactions(killed_ns)
-        # A request that names a group member is left out, so that this only aborts the transactions.
-        self._forget_dead_clients(lambda entry: entry.transactional_id in open_ids and not entry.member)
+        run_in_real_time(self._abort, self._wait_for_transactions(killed_ns))
 
     def _wait_for_transactions(self, killed_ns: int) -> set[str]:
         """Let restarted services finish the transactions that were open at their death. Return the ids of the rest."""
@@ -277,11 +277,22 @@ class _FaultDriver:
             self.record_requests()
         return open_ids
 
-    def _forget_dead_clients(self, is_selected: Callable[[LogEntry], bool]) -> None:
-        """Remove the group members, and abort the transactions, that the selected requests name."""
-        selection = ProgramHistory(0)
-        selection.requests.extend(filter(is_selected, self._history.requests))
-        run_in_real_time(forget_dead_clients, parse_bootstrap(self._brokers.aio.bootstrap), selection)
+    async def _evict(self) -> None:
+        """Remove the group members of other processes than the test's, as their session timeouts would."""
+        members = self._of_other_processes(lambda entry: "" if entry.transactional_id else entry.member)
+        async with connected(parse_bootstrap(self._brokers.aio.bootstrap)) as admin:
+            await ServiceRunner.evict(admin, self._history, members)
+
+    async def _abort(self, open_ids: set[str]) -> None:
+        """Abort these transactions, unless they are the test's own."""
+        async with connected(parse_bootstrap(self._brokers.aio.bootstrap)) as admin:
+            for transactional_id in open_ids & self._of_other_processes(lambda entry: entry.transactional_id):
+                await admin.fence_producer(transactional_id)
+
+    def _of_other_processes(self, id_of: Callable[[LogEntry], str]) -> set[str]:
+        """Return the ids whose latest request has not come from the test's process."""
+        clients, own = {id_of(entry): entry.client for entry in self._history.requests}, own_addresses()
+        return {name for name, client in clients.items() if name and client not in own}
 
     def _wait_until(self, condition: Callable[[], object]) -> bool:
         """Wait until the condition holds. Return False if the body of the test ends first."""

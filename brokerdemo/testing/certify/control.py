@@ -189,7 +189,7 @@ class _Replay:
     async def _send_through_users_feed(self, inputs: Sequence[TopicRecord]) -> None:
         """Offer each input once. The very first is offered until the service has started and accepts it."""
         deployment, due_s = self._deployment, self._schedule(inputs)
-        deliver, accepted = deployment.users_feed(), deployment.feeder.accepted
+        deliver, accepted = deployment.runner.feed(), deployment.feeder.accepted
         for record in inputs:
             await trio.sleep_until(due_s(record))
             with trio.move_on_after(deployment.within_s if accepted else deployment.start_within_s):

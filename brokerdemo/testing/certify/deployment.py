@@ -1,10 +1,10 @@
 """The user's program on a cluster, with its feed, its topics and its requests."""
 
 import re
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from dataclasses import replace
-from functools import cache, partial
+from functools import cache
 from pathlib import Path
 
 import trio
@@ -16,22 +16,19 @@ from brokerdemo.kafka.client.admin import AdminClient, connected
 from brokerdemo.kafka.client.client_config import parse_bootstrap
 from brokerdemo.testing.certify.faults import WITHIN
 from brokerdemo.testing.certify.feeder import Feeder
-from brokerdemo.testing.certify.initial_state import Workspace
 from brokerdemo.testing.certify.options import CertifyOptions
 from brokerdemo.testing.certify.outcome import Outcome
 from brokerdemo.testing.certify.progress import Progress
 from brokerdemo.testing.certify.traffic import Traffic
 from brokerdemo.testing.harness.clients import request_log_reader
 from brokerdemo.testing.harness.control.cluster import Cluster
-from brokerdemo.testing.harness.programs.feed import FIRST_NUMBER, offer
+from brokerdemo.testing.harness.programs.feed import FIRST_NUMBER
 from brokerdemo.testing.harness.programs.program import STOP_WITHIN_S, STOPPED, Program, client_access, client_variables
 from brokerdemo.testing.harness.programs.run_variables import RunVariables
+from brokerdemo.testing.harness.programs.service_runner import ServiceRunner, Workspace
 from brokerdemo.testing.harness.programs.service_spec import DELIVERED
-from brokerdemo.testing.harness.programs.user_commands import failure_of
 from brokerdemo.testing.judge.matching import TopicRecord
 
-FIRST, SECOND = "first", "second"
-OUTPUT = "output.txt"
 WITHIN_S = 60.0
 LATE_OUTPUT_S = 15.0
 """How long to wait for a missing record if others are missing already."""
@@ -61,7 +58,6 @@ class Deployment:
         self.variables = variables
         self.admin = admin
         self.progress = progress
-        self._workspace = workspace
         self.has_request_logs = not options.cluster.lacks(REQUEST_LOGS)
         self.within_s = WITHIN_S if options.within_ms is None else options.within_ms / 1000
         self.late_output_s = LATE_OUTPUT_S if options.within_ms is None else self.within_s
@@ -79,7 +75,10 @@ class Deployment:
             cluster, expect, start_ns=time.monotonic_ns(), copy=directory / "requests.ndjson"
         )
         self.history = self.logs.history
-        self.program = self.command(options.command, OUTPUT, is_under_test=True)
+        self.runner = ServiceRunner(
+            options.command, directory, self._access, service=options.service, variables=variables, workspace=workspace
+        )
+        self.program = self.runner.instance()
         self.started_ns = 0
         """When the program was last started."""
         self.exited_ns: int | None = None
@@ -92,25 +91,10 @@ class Deployment:
 
     # --- processes
 
-    def command(
-        self,
-        line: str,
-        output: str,
-        *,
-        is_under_test: bool = False,
-        instance: str = FIRST,
-        environment: Mapping[str, str] | None = None,
-    ) -> Program:
-        """Return one of the user's commands, with the cluster's address and the port of an instance."""
+    def _access(self, *, is_under_test: bool = False) -> tuple[str, dict[str, str]]:
         if self.options.cluster.lacks(FILES):
-            bootstrap, access = self.cluster.bootstrap, client_variables(self.cluster.secure_settings)
-        else:
-            bootstrap, access = client_access(self.cluster, is_under_test=is_under_test)
-        variables = {**access, **self.variables.of_instance(instance), **(environment or {})}
-        if workspace := self._workspace:
-            line, variables = workspace.redirect(line), workspace.environment | variables
-        directory = workspace.directory if workspace else None
-        return Program(line, bootstrap, self.directory / output, directory=directory, environment=variables)
+            return self.cluster.bootstrap, client_variables(self.cluster.secure_settings)
+        return client_access(self.cluster, is_under_test=is_under_test)
 
     async def start(self) -> None:
         self.started_ns = time.monotonic_ns()
@@ -136,8 +120,7 @@ class Deployment:
 
     async def empty_groups(self) -> None:
         """Remove the members that the program has left in its groups, to save the wait for their session timeouts."""
-        for group in self.history.group_ids:  # none on an external cluster, whose groups are not ours
-            await self.admin.remove_members(group)
+        await self.runner.evict(self.admin, self.history)  # none on an external cluster, whose groups are not ours
 
     def note_exit(self, outcome: Outcome, when: str = "") -> None:
         """Store the program's exit code and output in `outcome`, and record an unexpected exit as a failure."""
@@ -188,18 +171,9 @@ class Deployment:
     async def feed(self) -> None:
         """Deliver the input until cancelled."""
         if self.options.service.deliver:
-            await self.feeder.offer_each(self.users_feed(), self._note_accepted)
+            await self.feeder.offer_each(self.runner.feed(), self._note_accepted)
         else:
             await self.feeder.write_to(self.bootstrap, self.options.cluster.login)
-
-    def users_feed(self) -> Callable[[int], Awaitable[str]]:
-        """Return a function that gives the user's feed the record with an index, and returns any refusal."""
-        deliver, options = self.options.service.deliver, self.options
-        if callable(deliver):
-            return lambda index: failure_of(deliver, self.feeder.line(index))
-        command = self.command(deliver, "feed.txt")
-        line = partial(options.service.feed.line, key_delimiter=options.service.key_delimiter)
-        return lambda index: offer(command, line(index), self.directory / "record")
 
     def _index_of(self, record: TopicRecord) -> int | None:
         if (index := self.feeder.index_of(record)) is not None:

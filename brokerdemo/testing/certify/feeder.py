@@ -41,10 +41,6 @@ class Feeder:
         """The values of `{n}` so far, including that of a record on its way."""
         return range(FIRST_NUMBER, FIRST_NUMBER + len(self.accepted) + self.rejected + 1)
 
-    def line(self, index: int) -> bytes:
-        """Return a record as the user's functions get it."""
-        return self._options.service.feed.line(index, self._options.service.key_delimiter, end=b"")
-
     def index_of(self, record: TopicRecord) -> int | None:
         """Return the index of an input in the feed, or None if the user's feed has written it to a topic."""
         # An input that was not delivered through Kafka has its index as the offset.

@@ -116,7 +116,7 @@ def on_no_output(options: CertifyOptions, *, has_read: bool) -> str:
     if not has_read and BOOTSTRAP not in options.command:
         steps.append(GIVE_ADDRESS)
     service = options.service
-    first = service.feed.line(0, service.key_delimiter, end=b"").decode(errors="backslashreplace")[:60]
+    first = service.line(0).decode(errors="backslashreplace")[:60]
     uses_our_producer = not service.deliver
     remedies = {
         service.written("--feed-from", "records="): service.feed.templates == Feed().templates,

@@ -10,10 +10,11 @@ import subprocess
 import tempfile
 from collections.abc import Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from pathlib import Path
-from typing import NamedTuple
 
 from brokerdemo.cluster import state_dir
+from brokerdemo.testing.harness.programs.service_runner import Launch
 from brokerdemo.testing.harness.programs.tree_size import smallest_within_limits
 
 STREAMS_STATE = "kafka-streams"
@@ -21,13 +22,18 @@ STREAMS_STATE = "kafka-streams"
 _PLAIN_PATH = re.compile(r"[\w./+@-]*")
 
 
-class Workspace(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class ControlWorkspace:
     """Where a control runs."""
 
     origin: Path
     directory: Path
     """The copy of the working directory `origin`, or that directory itself."""
     temporary: Path
+
+    def __call__(self, launch: Launch) -> Launch:
+        environment = {**self.environment, **launch.environment}
+        return launch._replace(line=self.redirect(launch.line), environment=environment, directory=self.directory)
 
     def redirect(self, text: str) -> str:
         """Make each absolute path into the working directory lead into its copy instead."""
@@ -62,19 +68,19 @@ class InitialState:
         _mirror(self._origin if self._is_project else None, scratch / "project")
         _mirror(temporary / STREAMS_STATE, scratch / STREAMS_STATE)
 
-    def workspace(self, name: str) -> Workspace:
+    def workspace(self, name: str) -> ControlWorkspace:
         """Return a new copy of the initial state."""
         root = self._scratch / name
         shutil.copytree(self._scratch / STREAMS_STATE, root / "temporary" / STREAMS_STATE, symlinks=True)
         if not self._is_project:
-            return Workspace(self._origin, self._origin, root / "temporary")
+            return ControlWorkspace(self._origin, self._origin, root / "temporary")
         directory = root / "files" / self._origin.relative_to(self._origin.anchor)
         shutil.copytree(self._scratch / "project", directory, symlinks=True)
         for original, copy in zip(self._origin.parents, directory.parents, strict=False):  # for `../lib/shop.jar`
             for entry in original.glob("*"):
                 with suppress(FileExistsError):
                     (copy / entry.name).symlink_to(entry)
-        return Workspace(self._origin, directory, root / "temporary")
+        return ControlWorkspace(self._origin, directory, root / "temporary")
 
 
 def _mirror(directory: Path | None, copy: Path) -> None:

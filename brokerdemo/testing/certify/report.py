@@ -11,11 +11,11 @@ from brokerdemo.cluster.external.drill_report import THROTTLED, DrillReport
 from brokerdemo.cluster.external.requirements import REQUEST_LOGS
 from brokerdemo.common.plurals import listed, plural
 from brokerdemo.common.redaction import shown_command
-from brokerdemo.testing.certify.deployment import OUTPUT
 from brokerdemo.testing.certify.faults import OUTAGES
 from brokerdemo.testing.certify.ledger import Count
 from brokerdemo.testing.certify.options import CertifyOptions, Judging
 from brokerdemo.testing.certify.outcome import CHECK, Outcome, on_failures, verdict_on
+from brokerdemo.testing.harness.programs.service_runner import OUTPUT
 from brokerdemo.testing.judge.result import Result, opening_line, qualifications, total
 from brokerdemo.testing.judge.suggestion import Advice
 from brokerdemo.testing.judge.verdict import Verdict, accepted_findings

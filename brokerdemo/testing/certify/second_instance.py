@@ -3,7 +3,7 @@
 from collections.abc import Callable, Sequence
 
 from brokerdemo.kafka.client import real_time as time
-from brokerdemo.testing.certify.deployment import SECOND, Deployment
+from brokerdemo.testing.certify.deployment import Deployment
 from brokerdemo.testing.certify.judge import Judge
 from brokerdemo.testing.certify.outcome import Outcome
 from brokerdemo.testing.harness.programs.program import Program
@@ -11,7 +11,6 @@ from brokerdemo.testing.harness.programs.program_output import PORT_IN_USE
 from brokerdemo.testing.judge.history import ProgramHistory
 from brokerdemo.testing.judge.reads import Group, Member
 
-OUTPUT = "output-second-instance.txt"
 ASSIGNED_WITHIN_S = 15.0
 WORKS_S = 3.0
 """How long a second instance runs if it never commits, which happens if it is assigned no partition."""
@@ -19,7 +18,7 @@ WORKS_S = 3.0
 
 async def scale_out_and_in(deployment: Deployment, judge: Judge, outcome: Outcome) -> None:
     """Start a second instance, check that the group goes on working, and stop that instance again."""
-    second = deployment.command(deployment.options.command, OUTPUT, is_under_test=True, instance=SECOND)
+    second = deployment.runner.second_instance()
     try:
         await _run_beside_first(second, deployment, judge, outcome)
     finally:

@@ -38,10 +38,10 @@ from brokerdemo.testing.explore.zookeeper.instances import INSTANCE_VARIABLE, In
 from brokerdemo.testing.explore.zookeeper.server import Server
 from brokerdemo.testing.harness.clients.request_log_reader import POLL_S
 from brokerdemo.testing.harness.programs.feed import Feed
-from brokerdemo.testing.harness.programs.program import CHECK_WITHIN_S, CONNECT_VARIABLES, Program, run_check
+from brokerdemo.testing.harness.programs.program import CHECK_WITHIN_S, CONNECT_VARIABLES, Program
 from brokerdemo.testing.harness.programs.program_output import PORT_IN_USE, has_error
-from brokerdemo.testing.harness.programs.record_files import save_records
 from brokerdemo.testing.harness.programs.run_variables import DESTINATION_VARIABLE, RunVariables
+from brokerdemo.testing.harness.programs.service_runner import CHECK, FEED, SETUP, Launch, ServiceRunner
 from brokerdemo.testing.harness.programs.service_spec import DELIVERED, ServiceSpec
 from brokerdemo.testing.judge.records import Convert
 from brokerdemo.testing.judge.reference import Reference
@@ -75,7 +75,6 @@ class Subject:
     stop_within_s: float = STOP_WITHIN_S
     check: str = ""
     setup: str = ""
-    feed_command: str = ""
     destination: Address | None = None
     host: str = LOOPBACK
     """The address on which the brokers listen."""
@@ -85,6 +84,10 @@ class Subject:
     """The directory against which relative paths in the commands are resolved."""
     gets_zookeeper_variable: bool = True
     """False if the program is not given our server in $ZOOKEEPER_CONNECT."""
+
+    @property
+    def feed_command(self) -> str:
+        return str(self.service.deliver)
 
     @property
     def asks_for_zookeeper(self) -> bool:
@@ -105,9 +108,6 @@ class Subject:
         """Plan the copies of the project's files for the run in `directory`."""
         helpers, programs = (self.setup, self.feed_command), (self.command, self.check)
         return RunFiles(self.origin, directory / "work", directory / "files", helpers=helpers, programs=programs)
-
-    def stdin_of(self, index: int) -> bytes:
-        return self.service.feed.line(index, self.service.key_delimiter)
 
 
 class Execution:
@@ -130,7 +130,6 @@ class Execution:
         self._server = server
         self._cores = cores
         self._nursery = nursery
-        self._variables = RunVariables()
         self._copies = subject.files_of_run(run.directory.absolute())
         self._proxy: DestinationProxy | None = None
         if subject.destination:
@@ -141,7 +140,17 @@ class Execution:
                 subject.destination, run.destination, nursery, host=subject.proxy_host, advertised=advertised
             )
         self._feed_command: FeedCommand | None = None
-        self._instances = Instances(run, server, nursery, self._instance, self._evict)
+        self._runner = ServiceRunner(
+            subject.command,
+            run.directory,
+            kafka.access,
+            service=subject.service,
+            variables=RunVariables(),
+            workspace=self._place,
+        )
+        self._instances = Instances(run, server, nursery)
+        self._instances.create(self._runner, self._evict)
+        self._helper_within_s = max(CHECK_WITHIN_S, run.plan.within_ns / NS_PER_S)
         self._first = self._instances.programs[FIRST]
         self._second: Program | None = None
         self._files = FileWatcher(run.directory / "work")
@@ -152,7 +161,8 @@ class Execution:
     async def set_up(self) -> None:
         """Run the `--setup` command. Its Kafka requests are no part of the run. Raises SetupError if it fails."""
         await self._copy_files(self._copies.create)
-        failure = await self._run_to_end(self._copies.for_helper(self._subject.setup), "setup")
+        failure = await self._runner.set_up(self._subject.setup, self._helper_within_s)
+        await self._instances.close_sessions(SETUP)
         if failure:
             why = f"{failure}\nsee {self._run.directory}"
             do = "--setup runs before each run; it must exit with 0, and leave nothing running"
@@ -238,64 +248,27 @@ class Execution:
             do = "name them by absolute paths, which are not copied"
             raise ClusterError(Code.ENVIRONMENT, what, str(error), do) from None
 
-    def _instance(self, output: str, zookeeper: str, variables: Mapping[str, str]) -> Program:
-        """Return an instance of the program. It reaches the destination through our proxy."""
-        variables = {**variables, **self._variables.of_instance(variables[INSTANCE_VARIABLE])}
-        if self._proxy:
-            variables[DESTINATION_VARIABLE] = self._proxy.address
-        kafka = self._kafka.access(is_under_test=True)
-        return self._command(self._subject.command, output, kafka, zookeeper, variables, self._copies.for_program)
-
-    def _helper(self, command: str, name: str, kafka: tuple[str, dict[str, str]]) -> Program:
-        """Return the setup, feed or check command as a `Program`.
-
-        It gets the same environment variables as instance 1, such as $BROKERDEMO_PORT. Unlike an instance, it connects
-        to the destination directly, so that no fault hits it.
-        """
-        zookeeper, variables = self._instances.access(name)
-        variables |= self._variables.of_instance(variables[INSTANCE_VARIABLE])
-        if self._subject.destination:
-            variables[DESTINATION_VARIABLE] = host_and_port(*self._subject.destination)
-        return self._command(command, f"{name}.txt", kafka, zookeeper, variables)
-
-    def _command(
-        self,
-        command: str,
-        output: str,
-        kafka: tuple[str, dict[str, str]],
-        zookeeper: str,
-        variables: Mapping[str, str],
-        rewrite: Callable[[str], str] = lambda command: command,
-    ) -> Program:
-        """Return any command of the run as a `Program`, with its placeholders filled in.
-
-        Args:
-            command: The command line, as the user has given it.
-            output: The name of the file in the run's directory that gets its output.
-            kafka: The bootstrap address, and the environment variables for Kafka clients.
-            zookeeper: The connect string.
-            variables: Further environment variables.
-            rewrite: Applied to the command line at each start.
-        """
-        origin, directory = self._subject.origin, self._run.directory
-        bootstrap, environment = kafka
-        environment |= {**variables, **environment_for(command, origin)}
-        if not self._subject.gets_zookeeper_variable:
-            environment = {name: value for name, value in environment.items() if name not in CONNECT_VARIABLES}
-        line = command.replace(ZOOKEEPER, zookeeper)
-        if self._subject.destination:
-            line = line.replace(DESTINATION, variables[DESTINATION_VARIABLE])
-        work = directory / "work"
-        return Program(line, bootstrap, directory / output, directory=work, environment=environment, rewrite=rewrite)
-
-    async def _run_to_end(self, command: str, name: str, files: Mapping[str, str] | None = None) -> str:
-        """Run the setup or the check in the program's working directory. Return its output if it fails, else ""."""
-        within_s = max(CHECK_WITHIN_S, self._run.plan.within_ns / NS_PER_S)
-        bootstrap, environment = self._kafka.access()
-        helper = self._helper(command, name, (bootstrap, {**environment, **(files or {})}))
-        failure = await run_check(helper, within_s, f"the {name}")
-        await self._instances.close_sessions(name)
-        return failure
+    def _place(self, launch: Launch) -> Launch:
+        """Give a command the run's directory and files, and the addresses of ZooKeeper and of the destination."""
+        subject, copies = self._subject, self._copies
+        is_instance = launch.name not in (SETUP, FEED, CHECK)
+        if is_instance:  # its paths are looked up again at each start
+            launch = launch._replace(rewrite=copies.for_program)
+        else:
+            locate = copies.for_program if launch.name == CHECK else copies.for_helper
+            launch = launch._replace(line=locate(launch.line))
+        zookeeper = self._instances.address_for(launch.name)
+        line = launch.line.replace(ZOOKEEPER, zookeeper)
+        # An inherited `$ZOOKEEPER_CONNECT` is replaced, because it may name a server that other people use.
+        environment = {name: value for name, value in launch.environment.items() if name not in CONNECT_VARIABLES}
+        if subject.gets_zookeeper_variable:
+            environment |= dict.fromkeys(CONNECT_VARIABLES, zookeeper)
+        environment |= {INSTANCE_VARIABLE: str(launch.number), **environment_for(line, subject.origin)}
+        if self._proxy and subject.destination:
+            # Only the instances go through our proxy, so that no fault hits the other commands.
+            address = self._proxy.address if is_instance else host_and_port(*subject.destination)
+            line, environment[DESTINATION_VARIABLE] = line.replace(DESTINATION, address), address
+        return launch._replace(line=line, environment=environment, directory=self._run.directory / "work")
 
     def _note(self, text: str) -> None:
         """Record an action of ours for the diagram."""
@@ -325,7 +298,7 @@ class Execution:
             case Step.RESUME:
                 self._first.send_signal(signal.SIGCONT)
             case Step.START_SECOND:
-                self._second = self._instance("output-second-instance.txt", *self._instances.access("second", 2))
+                self._second = self._runner.second_instance()
                 await self._second.start()
             case Step.STOP_SECOND:
                 await self._stop_second()
@@ -429,9 +402,8 @@ class Execution:
             if not subject.setup:  # otherwise `set_up` has made the copies
                 await self._copy_files(copies.create)
                 await self._copy_files(copies.share)
-            access = self._kafka.access_without_faults(self._nursery)
-            command = self._helper(copies.for_helper(subject.feed_command), "feed", access)
-            self._feed_command = FeedCommand(self._run, command, copies, subject.stdin_of, self._kafka.read_requests)
+            offer = self._runner.feed(self._kafka.access_without_faults(self._nursery))
+            self._feed_command = FeedCommand(self._run, offer, copies, self._kafka.read_requests)
             self._nursery.start_soon(self._feed_command.offer_records)
             await self._feed_command.wait_while_accepted()
 
@@ -592,26 +564,15 @@ class Execution:
 
     async def _check(self) -> str:
         """Run `--check`, if there is one. Return its output if it fails, and otherwise an empty string."""
-        check = self._copies.for_program(self._subject.check)
+        check, kafka = self._subject.check, self._run.kafka
         if not check:
             return ""
-        files = await trio.to_thread.run_sync(self._save_records)
-        return await self._run_to_end(check, "check", files)
-
-    def _save_records(self) -> dict[str, str]:
-        """Write the files that the check of `certify` gets too, and return the variables that name them."""
-        kafka, directory = self._run.kafka, self._run.directory.absolute()
         fed = kafka.input.records_fed
-        service = self._subject.service
-        lines = (service.feed.line(index, service.key_delimiter, end=b"") for index in range(fed))
-        (directory / "fed.txt").write_bytes(b"".join(line + b"\n" for line in lines))
         inputs = [record for records in (kafka.input.records, *kafka.plan.other_inputs) for record in records[:fed]]
         inputs = [record._replace(topic=DELIVERED) if record.partition < 0 else record for record in inputs]
         written = kafka.output.findings.outputs
         topics = sorted(kafka.plan.expected_outputs if kafka.plan.writes else written)
         outputs = [record for topic in topics for record in written.get(topic, ())]
-        return {
-            "BROKERDEMO_FED": str(directory / "fed.txt"),
-            "BROKERDEMO_INPUTS": str(save_records(inputs, directory / "inputs.ndjson")),
-            "BROKERDEMO_OUTPUTS": str(save_records(outputs, directory / "outputs.ndjson")),
-        }
+        failure = await self._runner.check(check, range(fed), inputs, outputs, self._helper_within_s)
+        await self._instances.close_sessions(CHECK)
+        return failure

@@ -4,7 +4,7 @@ Each call of the command is an *offer* of a record. The record is *accepted* if 
 """
 
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 
 import trio
 
@@ -13,8 +13,6 @@ from brokerdemo.testing.explore.planning.plan import FIRST
 from brokerdemo.testing.explore.running.run_files import RunFiles
 from brokerdemo.testing.explore.state.run import Run
 from brokerdemo.testing.harness.clients.request_log_reader import POLL_S
-from brokerdemo.testing.harness.programs.feed import offer
-from brokerdemo.testing.harness.programs.program import Program
 
 BACKOFF_S_MIN, BACKOFF_S_MAX = 0.1, 0.8
 """The pause before a record is offered again. It grows, so that the offers leave CPU time to a starting program."""
@@ -26,20 +24,14 @@ A command that does not need the program finishes within this time, even if it h
 
 
 class FeedCommand:
-    """Offers the records that `run` has been fed. `stdin_of` returns the standard input for the index of a record."""
+    """Offers the records that `run` has been fed. `offer` is a result of `ServiceRunner.feed`."""
 
     def __init__(
-        self,
-        run: Run,
-        command: Program,
-        copies: RunFiles,
-        stdin_of: Callable[[int], bytes],
-        read_requests: Callable[[], None],
+        self, run: Run, offer: Callable[[int], Awaitable[str]], copies: RunFiles, read_requests: Callable[[], None]
     ) -> None:
         self._run = run
-        self._command = command
+        self._call_command = offer
         self._copies = copies
-        self._stdin_of = stdin_of
         self._read_requests = read_requests
         self._scope = trio.CancelScope()
 
@@ -78,7 +70,7 @@ class FeedCommand:
         """Call the feed command with one record, and return whether the record was accepted."""
         kafka = self._run.kafka
         kafka.input.offers.offered_ns = time.monotonic_ns()
-        refusal = await offer(self._command, self._stdin_of(index), self._run.directory / "record")
+        refusal = await self._call_command(index)
         if refusal:
             kafka.input.offers.refuse(refusal, time.monotonic_ns())
             return False

@@ -27,6 +27,7 @@ from brokerdemo.testing.harness.control.selected_request import RequestFault
 from brokerdemo.testing.harness.observation.waiting import NotRecovered
 from brokerdemo.testing.harness.programs.feed import Feed
 from brokerdemo.testing.harness.programs.program import client_access
+from brokerdemo.testing.harness.programs.service_runner import ServiceRunner
 from brokerdemo.testing.judge.history import ProgramHistory
 from brokerdemo.testing.judge.records import Convert
 
@@ -192,8 +193,7 @@ class KafkaDriver:
 
     async def remove_members(self, only: Collection[str] | None = None) -> None:
         """Remove all members from the program's groups, or `only` those with these ids."""
-        for group in self._run.kafka.history.group_ids:
-            await self._admin.remove_members(group, only)
+        await ServiceRunner.evict(self._admin, self._run.kafka.history, only)
 
     async def abort(self, transactional_id: str) -> None:
         """Abort the open transaction of a transactional id, by fencing its producer."""

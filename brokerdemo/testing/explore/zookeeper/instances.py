@@ -1,7 +1,7 @@
 """Puts the instances of a program behind the ZooKeeper proxy, and ends their sessions as their timeouts would."""
 
 import time
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable
 
 import trio
 
@@ -11,7 +11,8 @@ from brokerdemo.testing.explore.state.run import Run
 from brokerdemo.testing.explore.state.run_states import RunState
 from brokerdemo.testing.explore.zookeeper.interference import Interference
 from brokerdemo.testing.explore.zookeeper.server import LazyProxy, Server
-from brokerdemo.testing.harness.programs.program import CONNECT_VARIABLES, Program
+from brokerdemo.testing.harness.programs.program import Program
+from brokerdemo.testing.harness.programs.service_runner import ServiceRunner
 
 CONNECT_VARIABLE, INSTANCE_VARIABLE = "ZOOKEEPER_CONNECT", "BROKERDEMO_INSTANCE"
 ABANDONED_NS = 5 * NS_PER_S
@@ -22,41 +23,33 @@ session would count as stuck long before that. The time in which the program has
 count.
 """
 
-type NewProgram = Callable[[str, str, Mapping[str, str]], Program]
-"""Returns a program, given the name of its output file, its connect string and further environment variables."""
-
 
 class Instances:
-    """The instances of a program in one run. `evict` removes a paused instance from its Kafka groups."""
+    """The instances of a program in one run."""
 
     def __init__(
         self,
         run: Run,
         server: Server,
         nursery: trio.Nursery,
-        new_program: NewProgram,
-        evict: Callable[[], Awaitable[None]],
     ) -> None:
         self._run = run
+        self._nursery = nursery
         self._history = run.zookeeper.history
         self._proxy = LazyProxy(server, self._history, nursery, self._note_connections)
-        self.programs = {
-            name: new_program("output.txt" if name == FIRST else f"output-{number}.txt", *self.access(name, number))
-            for number, name in enumerate(run.plan.names, 1)
-        }
-        self._interference = Interference(run.zookeeper, self._proxy, self.programs[FIRST], nursery, evict)
+        self.programs: dict[str, Program] = {}
         self._connections: set[object] = set()
         self._connected_ns: dict[int, int] = {}
         """When each session last had a connection, or a reason to lack one."""
 
-    def access(self, name: str, number: int = 1) -> tuple[str, dict[str, str]]:
-        """Return the connect string and the environment variables of an instance, or of another command of the run.
+    def create(self, runner: ServiceRunner, evict: Callable[[], Awaitable[None]]) -> None:
+        """Create the `programs`. `evict` removes a paused instance from its Kafka groups."""
+        self.programs = {name: runner.instance(number) for number, name in enumerate(self._run.plan.names, 1)}
+        self._interference = Interference(self._run.zookeeper, self._proxy, self.programs[FIRST], self._nursery, evict)
 
-        An inherited `$ZOOKEEPER_CONNECT` is replaced, because it may name a server that other people use.
-        """
-        address = self._proxy.address_for(name)
-        # The setup, the feed command and the check pass no `number`, and so share that of instance 1, and its port.
-        return address, dict.fromkeys(CONNECT_VARIABLES, address) | {INSTANCE_VARIABLE: str(number)}
+    def address_for(self, name: str) -> str:
+        """Return the connect string of an instance, or of another command of the run."""
+        return self._proxy.address_for(name)
 
     def _note_connections(self) -> None:
         """Tell the run which sessions have a connection. The proxy calls this after each change."""

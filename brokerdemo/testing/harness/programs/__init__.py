@@ -1,5 +1,5 @@
 """Runs a user's program, and writes its input.
 
-Start with `program.py`, which starts and stops a process group. `service.py` ties a program to a test, and `feed.py`
-writes the records that the program consumes.
+Start with `service_runner.py`, which runs a service, its feed and its check for every tool. Each of these commands is a
+process group of `program.py`. `service.py` ties a service to a test, and `feed.py` writes the records that it consumes.
 """

@@ -1,4 +1,4 @@
-"""Generates input records for a user's program from line templates, and delivers them to a topic or a command."""
+"""Generates input records for a user's program from line templates, and writes them to a topic."""
 
 import os
 from collections.abc import Iterable, Sequence
@@ -17,15 +17,12 @@ from brokerdemo.kafka.client.producer import Producer, Report
 from brokerdemo.kafka.record_batch import Record
 from brokerdemo.testing.harness.observation.topic_reader import connected, partition_count
 from brokerdemo.testing.harness.programs import feed_files
-from brokerdemo.testing.harness.programs.program import Program
 from brokerdemo.testing.judge.matching import TopicRecord
 from coordination.text_files import TextFileError
 
 NUMBER = feed_files.NUMBER.encode()
 FIRST_NUMBER = 100_001
 """The first value of `{n}`. It is large so that quantities, offsets and counters in outputs do not match it."""
-_NOT_EXECUTED = (126, 127)
-"""The exit codes with which a shell reports that a command is not executable, or does not exist."""
 _HOW = 'write one record on each line, such as {"id": {n}}; with -K : a line is KEY:VALUE'
 
 
@@ -87,13 +84,6 @@ class Feed:
         if any(NUMBER in text for _, text in self.headers):
             return True
         return all(NUMBER in (key or b"") or (NUMBER in value and not self.is_binary) for key, value in self.templates)
-
-    def line(self, index: int, key_delimiter: str, end: bytes = b"\n") -> bytes:
-        """Return a record as a feed command gets it: as a line of `--feed-from`, or as the content of its file."""
-        key, value = self.record(index)
-        if self.is_binary:
-            return value
-        return value + end if key is None else key + key_delimiter.encode() + value + end
 
     def records(self, topic: str, partitions: int, count: int) -> list[TopicRecord]:
         """Return the first `count` records as `write` stores them in an empty topic."""
@@ -159,23 +149,6 @@ async def open_writer(connections: Connections, nursery: trio.Nursery, topic: st
     sending = ProducerLoop(producer, connections, nursery, _raise_if_rejected)
     nursery.start_soon(sending.run)
     return TopicWriter(producer, sending, partitions)
-
-
-async def offer(command: Program, record: bytes, stdin: Path) -> str:
-    """Run a feed command with a record in the file `stdin`. Return its last output unless it accepts the record.
-
-    Raises ClusterError (usage) if the command cannot be started.
-    """
-    await trio.Path(stdin).write_bytes(record)
-    try:
-        await command.start(stdin=stdin)
-        await command.wait()
-    finally:
-        await command.kill()  # it is still running if the wait was cancelled
-    if command.exit_code in _NOT_EXECUTED:
-        do = "check that the command runs in a shell in this directory"
-        raise ClusterError(Code.USAGE, "the feed command cannot be started", command.last_output(), do)
-    return f"{command.last_output()}\nexit code {command.exit_code}".lstrip() if command.exit_code else ""
 
 
 def _partition(index: int, key: bytes | None, partitions: int) -> int:

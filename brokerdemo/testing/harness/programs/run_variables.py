@@ -34,7 +34,7 @@ class RunVariables:
 
     def __init__(self) -> None:
         self._name = f"run_{secrets.token_hex(NAME_BYTES)}"
-        self._ports: dict[str, int] = {}
+        self._ports: dict[int, int] = {}
 
     def renamed(self) -> RunVariables:
         """Return the variables of a later run, which has a new name and the same ports."""
@@ -42,7 +42,7 @@ class RunVariables:
         later._ports = self._ports
         return later
 
-    def of_instance(self, instance: str) -> dict[str, str]:
+    def of_instance(self, instance: int = 1) -> dict[str, str]:
         """Return the variables of an instance. Each instance has its own port, which it keeps across restarts."""
         if instance not in self._ports:
             self._ports[instance] = free_port()

@@ -14,12 +14,10 @@ from pathlib import Path
 
 from brokerdemo.common.durations import parse_ms
 from brokerdemo.common.redaction import shown_command
-from brokerdemo.kafka.client.admin import connected
-from brokerdemo.kafka.client.connection import Address
 from brokerdemo.testing.harness.observation.observer import ClusterObserver
 from brokerdemo.testing.harness.observation.waiting import run_in_real_time
-from brokerdemo.testing.harness.programs.program import STOPPED, Program, client_access
-from brokerdemo.testing.judge.history import ProgramHistory
+from brokerdemo.testing.harness.programs.program import STOPPED, client_access
+from brokerdemo.testing.harness.programs.service_runner import OUTPUT, Launch, ServiceRunner
 
 
 class Service:
@@ -32,16 +30,21 @@ class Service:
         self,
         command: str | Sequence[str | os.PathLike[str]],
         cluster: ClusterObserver,
-        output: Path,
+        directory: Path,
         *,
         cwd: Path | None,
         env: Mapping[str, str],
     ) -> None:
         self.command = command if isinstance(command, str) else shlex.join(os.fspath(word) for word in command)
         """The command line."""
-        bootstrap, environment = client_access(cluster)
-        self._program = Program(self.command, bootstrap, output, directory=cwd, environment={**environment, **env})
-        self._output = output
+
+        def place(launch: Launch) -> Launch:
+            return launch._replace(directory=cwd, environment={**launch.environment, **env})
+
+        # A service gets the addresses that the test's own clients use, even if the cluster advertises others.
+        runner = ServiceRunner(self.command, directory, lambda **_: client_access(cluster), workspace=place)
+        self._program = runner.instance()
+        self._output = directory / OUTPUT
         self._crashes: list[str] = []
         self._is_expected_to_run = False
         self._lock = threading.RLock()  # the `explore` marker restarts a service from another thread
@@ -112,21 +115,7 @@ class Service:
             return thread.submit(run_in_real_time, work).result()
 
 
-async def forget_dead_clients(addresses: Sequence[Address], history: ProgramHistory) -> None:
-    """Remove the group members and abort the transactions of other processes, as their timeouts would."""
-    own = _own_addresses()
-    members = {(entry.group, entry.member): entry.client for entry in history.requests if entry.member}
-    producers = {entry.transactional_id: entry.client for entry in history.requests if entry.transactional_id}
-    async with connected(addresses) as admin:
-        for (group, member), client in members.items():
-            if client not in own:
-                await admin.remove_members(group, [member])
-        for transactional_id, client in producers.items():
-            if client not in own:
-                await admin.fence_producer(transactional_id)
-
-
-def _own_addresses() -> set[str]:
+def own_addresses() -> set[str]:
     """Return the `host:port` of each socket of this process, as a broker sees it."""
     addresses = set()
     for descriptor in map(int, os.listdir("/dev/fd")):

@@ -139,6 +139,13 @@ class ServiceSpec:
         writes = outputs[0] if outputs else "invoices"
         return self.written(f"--reads {reads} --writes {writes}", f'reads="{reads}", writes="{writes}"')
 
+    def line(self, index: int, end: bytes = b"") -> bytes:
+        """Return an input as the user's feed and check get it: as a line of `--feed-from`, or its file's content."""
+        key, value = self.feed.record(index)
+        if self.feed.is_binary:
+            return value
+        return value + end if key is None else key + self.key_delimiter.encode() + value + end
+
     @property
     def output_topics(self) -> list[str]:
         return list(dict.fromkeys(topic for choice in self.writes for topic in choice.split(",")))

@@ -17,8 +17,9 @@ import trio
 
 from brokerdemo.cli import app
 from brokerdemo.kafka import record_batch
-from brokerdemo.testing.certify import certification, check, control, deployment, feeder, initial_state, traffic
+from brokerdemo.testing.certify import certification, control, deployment, feeder, initial_state, traffic
 from brokerdemo.testing.harness.observation.waiting import wants_view
+from brokerdemo.testing.harness.programs import service_runner
 from brokerdemo.testing.judge.records import OWN_CLIENT_ID
 from tests.brokerdemo.testing.harness.clients.simulated_logs import SimulatedLogs
 
@@ -153,14 +154,14 @@ class Simulation(SimulatedLogs):
             monkeypatch.setattr(control, "opened", new_cluster)
         for module, name, stand_in in [
             (certification, "run_in_real_time", self.run),
-            (check, "run_check", self._check),
+            (service_runner, "run_check", self._check),
             (control, "run_in_real_time", self.run),
             (control, "connected", lambda *_: nullcontext((None, None))),
             (control, "open_writer", self._open_writer),
-            (deployment, "Program", self._program),
+            (service_runner, "Program", self._program),
             (deployment, "client_access", lambda *_, **__: (self.bootstrap, {})),
             (deployment, "connected", lambda *_: nullcontext(self)),
-            (deployment, "offer", lambda _command, line, _stdin: self.shop.accept(line.decode().strip())),
+            (service_runner.ServiceRunner, "_offer", self._offer),
             (feeder, "connected", lambda *_: nullcontext((None, None))),
             (feeder, "open_writer", self._open_writer),
             (initial_state, "_copy", _copy_without_process),
@@ -193,14 +194,17 @@ class Simulation(SimulatedLogs):
 
     # --- processes and records
 
-    def _program(self, _line, _bootstrap, output, directory, environment):
-        program = self._service(self, "shop" if environment["instance"] == deployment.FIRST else "second")
+    def _program(self, _line, _bootstrap, output, directory, environment, rewrite):
+        program = self._service(self, "shop" if environment["instance"] == 1 else "second")
         program.directory, program.environment = directory, environment
-        if output.name == deployment.OUTPUT:
+        if output.name == service_runner.OUTPUT:
             self.shop = program
         return program
 
-    async def _check(self, command):
+    async def _offer(self, _command, index):
+        return await self.shop.accept(self.options.service.line(index).decode())
+
+    async def _check(self, command, _within_s, _name):
         self.note("check")
         self.check_environment = command.environment
         return self.check_failure
@@ -328,7 +332,7 @@ class Simulation(SimulatedLogs):
     async def find_coordinator(self, _group, _kind):
         return COORDINATOR
 
-    async def remove_members(self, group):
+    async def remove_members(self, group, _only):
         self.note(f"empty {group}")
 
 

@@ -677,7 +677,7 @@ async def test_a_feed_function_gets_each_record_once_and_rejects_it_by_an_except
     results = {b"100001": None, b"100002": False, b"100004": 0}
 
     async def deliver(index):
-        refusals.append(await failure_of(results.pop, feeder.line(index)))
+        refusals.append(await failure_of(results.pop, options.service.line(index)))
         return refusals[-1]
 
     with trio.CancelScope() as feeding:
