@@ -25,13 +25,10 @@ lazy from brokerdemo.testing.certify.outcome import Outcome
 lazy from brokerdemo.testing.certify.report import Report
 lazy from brokerdemo.testing.harness.clients.watch import expectations, parse_expect
 lazy from brokerdemo.testing.harness.control.cluster_spec import ClusterSpec
-lazy from brokerdemo.testing.harness.programs.service_spec import ServiceSpec
 
 FEED_FROM_RATE = "100/s"
 _HELP_SECTIONS = {
-    "Topics and Input": "--reads --writes --topic --feed --feed-from --feed-command --key-delimiter --header --encode",
-    "Verdict": "--once --filter --accept --check --within --stop-within --script",
-    "Matching": "--expect --id --id-field --decode --group",
+    **program_options.service_sections("--feed", "--within --stop-within --script"),
     "Faults": "--fault --brokers",
     **help_sections.BEHAVIOUR,
     **help_sections.NETWORK,
@@ -63,25 +60,11 @@ def add(app: typer.Typer) -> None:
 @opt.with_option_groups
 def certify(
     command: program_options.Command,
-    reads: program_options.Reads = None,
-    writes: program_options.Writes = None,
-    once: program_options.Once = False,
-    is_filter: Annotated[
-        bool, typer.Option("--filter", description="Declare that the service drops some inputs.")
-    ] = False,
-    accept: program_options.Accept = None,
-    topic: Annotated[
-        list[str] | None,
-        typer.Option("--topic", metavar="NAME:PARTS:RF", description="Create a topic first. Repeatable."),
-    ] = None,
+    *,
+    described: program_options.ServiceFlags,
     feed: Annotated[
         str, typer.Option("--feed", metavar="N/s", description="Feed N records a second (to the first --topic).")
     ] = "",
-    feed_from: Annotated[list[str] | None, program_options.FEED_FROM] = None,
-    feed_command: program_options.FeedCommand = "",
-    key_delimiter: program_options.KeyDelimiter = "",
-    header: program_options.Headers = None,
-    encode: program_options.Encode = "",
     fault: Annotated[
         list[str] | None, typer.Option("--fault", metavar="NAME", description="Inject only this fault. Repeatable.")
     ] = None,
@@ -89,13 +72,6 @@ def certify(
         list[str] | None,
         typer.Option("--expect", metavar="OUTPUT=INPUT", description="Require an output for each input. Repeatable."),
     ] = None,
-    id_places: program_options.Ids = None,
-    decode: program_options.Decode = "",
-    id_field: program_options.IdField = "",
-    group: program_options.Group = "",
-    check: Annotated[
-        str, typer.Option("--check", metavar="COMMAND", description="Command that verifies the end (exit 0 = ok).")
-    ] = "",
     brokers: Annotated[str, typer.Option("-n", "--brokers", metavar="N", description="Number of brokers.")] = "3",
     within: Annotated[
         str, typer.Option("--within", metavar="DURATION", description="Time to resume after a fault (default: 60s).")
@@ -104,7 +80,6 @@ def certify(
         str, typer.Option("--stop-within", metavar="DURATION", description="Time to exit after SIGTERM.")
     ] = "30s",
     script: Annotated[bool, typer.Option("--script", description="Allow the program to exit with code 0.")] = False,
-    *,
     behaviour: program_options.BehaviourFlags,
     listeners: program_options.ListenerFlags,
     external_flags: external_options.ExternalFlags,
@@ -116,40 +91,25 @@ def certify(
     With --reads or --writes, it tries four faults with Apache Kafka's timing, and counts the outputs of each input.
     Otherwise it tries all faults, with quick failovers.
     """
-    program_options.check_commands(command, check, feed_command, encode, decode)
+    program_options.check_commands(command)
     if external := external_flags.parse():
         flags = behaviour._asdict() | listeners._asdict()
         if not listeners.tls:
             del flags["tls"]  # it has no `--no-tls`, so False means that it was not given
         external_options.refuse_for_running_cluster("--bootstrap", **flags)
     chosen = chosen_behaviour(**behaviour._asdict())
-    names_service = any((reads, writes, feed_command, external))
-    topics = tuple(TopicSpec.parse(text) for text in topic or ())
+    given = described.given
+    names_service = any((given["reads"], given["writes"], given["feed"], external))
     # A service gets its default rate from `for_service`.
-    default_rate = FEED_FROM_RATE if feed_from and not names_service else "0"
+    default_rate = FEED_FROM_RATE if described.feed_from and not names_service else "0"
     feed_per_s = parse_load(feed or default_rate)
     if names_service:
         _refuse_expectations(expect)
     else:
-        _refuse_counting_options(id_places, decode)
-        reads = [_fed_topic(topics)] if feed_per_s else []
+        _refuse_counting_options(given["id_of"], given["decode"])
+        given["reads"] = [_fed_topic(described.topics)] if feed_per_s else []
     broker_count = opt.whole(brokers, "--brokers", 3)
-    service = ServiceSpec.parse(
-        reads=reads or (),
-        writes=writes or (),
-        topics=topics,
-        brokers=broker_count,
-        feeds=program_options.feeds(feed_from or (), reads or (), key_delimiter, header or ()),
-        deliver=feed_command,
-        key_delimiter=key_delimiter,
-        encode=encode,
-        decode=decode,
-        id_of=id_places or (),
-        id_field=id_field,
-        group=group,
-        once=once,
-        accept=accept or (),
-    )
+    service = described.service(broker_count, reads=given["reads"])
     cluster = ClusterSpec(program_options.cluster_options(*listeners, chosen, like_kafka=names_service), external)
     within_ms = opt.duration_ms(within, "--within")
     if names_service:
@@ -160,8 +120,6 @@ def certify(
             brokers=broker_count,
             faults=fault or (),
             feed_per_s=feed_per_s,
-            check=check,
-            is_filter=is_filter,
             within_ms=within_ms,
         )
     else:
@@ -172,9 +130,7 @@ def certify(
             brokers=broker_count,
             faults=tuple(fault or TITLES),
             are_faults_chosen=bool(fault),
-            expect=tuple(expectations([parse_expect(text) for text in expect or ()], id_field, group)),
-            check=check,
-            is_filter=is_filter,
+            expect=tuple(expectations([parse_expect(text) for text in expect or ()], service.id_field, service.group)),
             feed_per_s=feed_per_s,
             within_ms=within_ms,
         )
@@ -195,7 +151,7 @@ def _refuse_expectations(expect: list[str] | None) -> None:
         raise opt.usage("--expect cannot be combined with counting", do)
 
 
-def _refuse_counting_options(id_places: list[str] | None, decode: str) -> None:
+def _refuse_counting_options(id_places: list[str], decode: str) -> None:
     if id_places or decode:
         do = "name the service's topics with --reads and --writes"
         raise opt.usage("--id and --decode describe the records that are counted", do)

@@ -4,18 +4,19 @@ import os
 import shlex
 import sys
 import time
+from dataclasses import asdict
 from functools import partial
-from typing import Annotated
+from typing import Annotated, Any
 
 import typer
 
 from brokerdemo.cli import help_sections, program_options, screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.app import cleaning_up_first
+from brokerdemo.cli.explore_flags import ExploreFlags
 from brokerdemo.cli.report_files import write_report
 from brokerdemo.cli.up_settings import chosen_behaviour
 from brokerdemo.common.redaction import shown_command
-from brokerdemo.testing.judge.verdict import ACCEPTABLE
 lazy from brokerdemo.cli.explore_options import Options, new_exploration, resumed_exploration, save_progress
 lazy from brokerdemo.observe.sequence_diagram import render
 lazy from brokerdemo.testing.explore import exploration as explorer
@@ -31,10 +32,7 @@ BAR_WIDTH = 24
 _STARTING = "running the program without a fault ..."
 _STOPPED = "\nStopped; the program and its clusters are gone."
 _HELP_SECTIONS = {
-    "Topics and Input": "--reads --writes --topic --feed --feed-from --feed-command --key-delimiter --header --encode "
-    "--odd-input",
-    "Verdict": "--once --ordered --filter --check --accept --strict --within --stop-within",
-    "Matching": "--id --id-field --decode --group",
+    **program_options.service_sections("--feed --odd-input", "--ordered --strict --within --stop-within"),
     "Runs and Faults": "--setup --instances --destination --at --first --list --resume --jobs --brokers",
     **help_sections.BEHAVIOUR,
     **help_sections.NETWORK,
@@ -59,57 +57,8 @@ def add(app: typer.Typer) -> None:
 @opt.with_option_groups
 def explore(
     command: Annotated[str | None, program_options.COMMAND] = None,
-    reads: program_options.Reads = None,
-    writes: program_options.Writes = None,
-    topic: Annotated[
-        list[str] | None,
-        typer.Option("--topic", metavar="NAME:PARTS:RF", description="Create this topic for each run. Repeatable."),
-    ] = None,
-    feed: Annotated[str, typer.Option("--feed", metavar="N", description="Feed N records (default: 12).")] = "",
-    feed_from: Annotated[list[str] | None, program_options.FEED_FROM] = None,
-    key_delimiter: program_options.KeyDelimiter = "",
-    feed_command: program_options.FeedCommand = "",
-    header: program_options.Headers = None,
-    encode: program_options.Encode = "",
-    id_places: program_options.Ids = None,
-    id_field: program_options.IdField = "",
-    decode: program_options.Decode = "",
-    group: program_options.Group = "",
-    once: program_options.Once = False,
-    is_filter: Annotated[
-        bool, typer.Option("--filter", description="Declare that the service drops some inputs.")
-    ] = False,
-    ordered: Annotated[
-        bool, typer.Option("--ordered", description="Fail if the outputs of a key change order.")
-    ] = False,
-    odd_input: Annotated[
-        bool, typer.Option("--odd-input", description="Also try null, unparsable and aborted input.")
-    ] = False,
-    setup: Annotated[
-        str, typer.Option("--setup", metavar="COMMAND", description="Command that prepares each run.")
-    ] = "",
-    check: Annotated[
-        str, typer.Option("--check", metavar="COMMAND", description="Command that verifies each run (exit 0 = ok).")
-    ] = "",
-    destination: Annotated[
-        str,
-        typer.Option(
-            "--destination", metavar="HOST:PORT", description="Also fail this server, reached at {destination}."
-        ),
-    ] = "",
-    proxy_host: Annotated[
-        str,
-        typer.Option(
-            "--proxy-host", metavar="ADDRESS", description="Address of the destination's proxy (default: loopback)."
-        ),
-    ] = "",
-    instances: Annotated[
-        str, typer.Option("--instances", metavar="N", description="Run N copies at once. Faults hit the first.")
-    ] = "1",
-    at: Annotated[
-        list[str] | None,
-        typer.Option("--at", metavar="POINT", description="Try only this point (see --list). Repeatable."),
-    ] = None,
+    *,
+    flags: ExploreFlags,
     first: Annotated[bool, typer.Option("--first", description="Stop at the first confirmed failure.")] = False,
     only_lists: Annotated[
         bool, typer.Option("--list", description="Print the fault points without trying them.")
@@ -117,27 +66,11 @@ def explore(
     resume: Annotated[
         str, typer.Option("--resume", metavar="FOLDER", description="Continue an interrupted exploration.")
     ] = "",
-    accept: Annotated[
-        list[str] | None,
-        typer.Option("--accept", metavar="NAME", description=f"Tolerate {', '.join(ACCEPTABLE)}, or a point."),
-    ] = None,
-    strict: Annotated[bool, typer.Option("--strict", description="Fail on a failure that is not reproduced.")] = False,
-    within: Annotated[
-        str, typer.Option("--within", metavar="DURATION", description="Time without progress that counts as stuck.")
-    ] = "15s",
-    jobs: Annotated[
-        str, typer.Option("-j", "--jobs", metavar="N", description="Parallel runs (by CPU use; 1 with only --check).")
-    ] = "",
-    brokers: Annotated[str, typer.Option("-n", "--brokers", metavar="N", description="Number of brokers.")] = "3",
-    stop_within: Annotated[
-        str, typer.Option("--stop-within", metavar="DURATION", description="Time to exit after SIGTERM (default: 5s).")
-    ] = "",
     # The remaining options of `certify`. `--script` needs no code, because a clean run shows whether a program exits.
     expect: Annotated[list[str] | None, typer.Option("--expect", hidden=True)] = None,
     script: Annotated[bool, typer.Option("--script", hidden=True)] = False,
     fault: Annotated[list[str] | None, typer.Option("--fault", hidden=True)] = None,
     bootstrap: Annotated[str, typer.Option("--bootstrap", hidden=True)] = "",
-    *,
     behaviour_flags: program_options.BehaviourFlags,
     listeners: program_options.ListenerFlags,
     junit: program_options.Junit = "",
@@ -214,8 +147,9 @@ def explore(
         --reads: A command line of `certify` works here too, unless it has `--fault` or `--bootstrap`. Each further
             input topic gets a record whenever the first does.
         --writes: The clean runs must write to each item. All topics that the program writes are compared.
-        --topic: Without `--reads`, a feed goes to the first one. Without `--writes`, the program must write to at least
-            one of the others, unless all are named like dead-letter or internal topics, such as `orders-dlq`.
+        --topic: Each run gets it anew. Without `--reads`, a feed goes to the first one. Without `--writes`, the program
+            must write to at least one of the others, unless all are named like dead-letter or internal topics, such as
+            `orders-dlq`.
         --filter: Without it, a service that gets bare numbers and leaves some without an output in `--writes` is not
             judged, unless it has a check.
         --feed: A rate such as `20/s`, which `certify` takes, leaves the default.
@@ -273,40 +207,9 @@ def explore(
     if bootstrap:
         raise opt.usage("explore starts its own brokers, because it fails single requests", "leave out --bootstrap")
     behaviour = chosen_behaviour(**behaviour_flags._asdict())
-    reads, writes = _with_expectations(reads or [], writes or [], expect or [])
-    options = Options(
-        command=command or "",
-        topic=topic or [],
-        reads=reads,
-        writes=writes,
-        feed=feed,
-        feed_from=feed_from or [],
-        key_delimiter=key_delimiter,
-        header=header or [],
-        encode=encode,
-        decode=decode,
-        id=id_places or [],
-        group=group,
-        feed_command=feed_command,
-        id_field=id_field,
-        once=once,
-        ordered=ordered,
-        odd_input=odd_input,
-        setup=setup,
-        check=check,
-        destination=destination,
-        instances=instances,
-        at=at or [],
-        accept=accept or [],
-        strict=strict,
-        within=within,
-        stop_within=stop_within,
-        brokers=brokers,
-        jobs=jobs,
-        proxy_host=proxy_host,
-        filter=is_filter,
-        **listeners._asdict(),
-    )
+    reads, writes = _with_expectations(flags.given["reads"], flags.given["writes"], expect or [])
+    given: dict[str, Any] = asdict(flags) | {"reads": reads, "writes": writes}
+    options = Options(command=command or "", **given, **listeners._asdict())
     if resume:
         typed = {name: setting for name, setting in behaviour.items() if f"--{name}" in setting.origin}
         exploration, options = resumed_exploration(options.with_behaviour(typed), resume)

@@ -5,7 +5,7 @@ import os
 import re
 import shlex
 from collections.abc import Mapping
-from dataclasses import asdict, dataclass, field, replace
+from dataclasses import asdict, dataclass, replace
 from datetime import datetime
 from pathlib import Path
 from typing import Any, Self
@@ -13,9 +13,10 @@ from typing import Any, Self
 from brokerdemo.broker.settings.assignments import parse_assignments
 from brokerdemo.cli import program_options
 from brokerdemo.cli import shared_options as opt
+from brokerdemo.cli.explore_flags import ExploreFlags
 from brokerdemo.cli.up_settings import Setting, chosen_behaviour
 from brokerdemo.cluster import state_dir
-from brokerdemo.cluster.up_options import TopicSpec, parse_load
+from brokerdemo.cluster.up_options import parse_load
 from brokerdemo.common.durations import NS_PER_MS
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.listeners import LOOPBACK
@@ -48,54 +49,10 @@ _NAMES_IN_ERRORS = {"command": "the command", "kafka_version": "the Kafka versio
 
 
 @dataclass(frozen=True, kw_only=True)
-class ProgramOptions:
-    """The program, and what it needs besides Kafka."""
+class Options(ExploreFlags):
+    """An exploration's command, flags and brokers, as they were typed. `progress.json` stores each under its name."""
 
     command: str = ""
-    setup: str = ""
-    destination: str = ""
-    proxy_host: str = ""
-    instances: str = "1"
-    stop_within: str = ""
-
-
-@dataclass(frozen=True, kw_only=True)
-class RecordOptions:
-    """The records that the program reads and writes."""
-
-    topic: list[str] = field(default_factory=list)
-    reads: list[str] = field(default_factory=list)
-    writes: list[str] = field(default_factory=list)
-    group: str = ""
-    feed: str = ""
-    feed_from: list[str] = field(default_factory=list)
-    feed_command: str = ""
-    key_delimiter: str = ""
-    header: list[str] = field(default_factory=list)
-    encode: str = ""
-    decode: str = ""
-    id: list[str] = field(default_factory=list)
-    id_field: str = ""
-
-
-@dataclass(frozen=True, kw_only=True)
-class VerdictOptions:
-    """What the program must do to pass."""
-
-    check: str = ""
-    once: bool = False
-    filter: bool = False
-    ordered: bool = False
-    accept: list[str] = field(default_factory=list)
-    strict: bool = False
-    within: str = "15s"
-
-
-@dataclass(frozen=True, kw_only=True)
-class ClusterOptions:
-    """The brokers, their listeners and their behaviour."""
-
-    brokers: str = str(BROKERS)
     host: str = ""
     advertise: str = ""
     tls: bool = False
@@ -118,18 +75,6 @@ class ClusterOptions:
         return replace(self, **texts)
 
 
-@dataclass(frozen=True, kw_only=True)
-class Options(ClusterOptions, VerdictOptions, RecordOptions, ProgramOptions):
-    """The options that decide what is explored and how it is judged, as they were typed. `--resume` restores them.
-
-    The groups are base classes, because `progress.json` stores every option under its own name.
-    """
-
-    at: list[str] = field(default_factory=list)
-    odd_input: bool = False
-    jobs: str = ""
-
-
 def new_exploration(options: Options, origin: Path | None = None) -> Exploration:
     """Return an exploration that has not begun. Relative paths refer to `origin`. Raises ClusterError (usage)."""
     cluster = _cluster(options)
@@ -139,10 +84,10 @@ def new_exploration(options: Options, origin: Path | None = None) -> Exploration
     accepted, patterns = split_accepted(options.accept)
     cores = os.process_cpu_count() or 1
     jobs_max = min(JOBS_MAX, JOBS_PER_CORE * cores)
-    takes_turns = options.check and not subject.needs_isolation
+    takes_turns = subject.check and not subject.needs_isolation
     return Exploration(
         subject=subject,
-        clean=CleanRuns(subject.plan, options.id_field or None),
+        clean=CleanRuns(subject.plan, subject.service.id_field or None),
         cluster=cluster,
         directory=state_dir.home() / "runs" / f"explore-{datetime.now():%Y%m%d-%H%M%S}-{os.getpid()}",
         points=points,
@@ -228,7 +173,7 @@ def _input_digest(exploration: Exploration) -> str:
     return digest.hexdigest()
 
 
-def _cluster(options: ClusterOptions) -> ClusterSpec:
+def _cluster(options: Options) -> ClusterSpec:
     cluster = program_options.cluster_options(
         options.host,
         options.advertise,
@@ -240,7 +185,7 @@ def _cluster(options: ClusterOptions) -> ClusterSpec:
     return ClusterSpec(cluster).changed(brokers=_brokers(options), topics=(), base_port=0, logs_requests=True)
 
 
-def _brokers(options: ClusterOptions) -> int:
+def _brokers(options: Options) -> int:
     if (brokers := opt.whole(options.brokers, "--brokers")) < BROKERS:
         raise opt.usage(f"explore kills brokers, so it needs at least {BROKERS}", "leave out --brokers")
     return brokers
@@ -248,28 +193,13 @@ def _brokers(options: ClusterOptions) -> int:
 
 def _service(options: Options, origin: Path | None) -> ServiceSpec:
     """Return the service that the options describe. Without `--reads`, a feed goes to the first `--topic`."""
-    topics, reads = [TopicSpec.parse(text) for text in options.topic], options.reads
+    reads = options.given["reads"]
     has_feed = options.feed_from or options.feed not in ("", "0")
-    if has_feed and not reads and not options.feed_command:
-        reads = [topic.name for topic in topics[:1]]
+    if has_feed and not reads and not options.given["feed"]:
+        reads = [topic.name for topic in options.topics[:1]]
         if not reads:
             raise opt.usage("the feed needs a topic to write to", "--reads TOPIC")
-    paths = [os.fspath(origin / path) if origin else path for path in options.feed_from]
-    service = ServiceSpec.parse(
-        reads=reads,
-        writes=options.writes,
-        topics=topics,
-        brokers=_brokers(options),
-        feeds=program_options.feeds(paths, reads, options.key_delimiter, options.header),
-        deliver=options.feed_command,
-        key_delimiter=options.key_delimiter,
-        encode=options.encode,
-        decode=options.decode,
-        id_of=options.id,
-        id_field=options.id_field,
-        group=options.group,
-        once=options.once,
-    )
+    service = options.service(_brokers(options), origin, reads=reads, accept=())  # `--accept` may name points
     if too_wide := [topic.name for topic in service.topics if topic.rf > _brokers(options)]:
         what = f"topic {too_wide[0]} cannot have more replicas than the {_brokers(options)} brokers"
         raise opt.usage(what, "leave out its replication factor")
@@ -279,9 +209,7 @@ def _service(options: Options, origin: Path | None) -> ServiceSpec:
 
 
 def _subject(options: Options, origin: Path | None, *, has_slow_failovers: bool) -> Subject:
-    program_options.check_commands(
-        options.command, options.check, options.setup, options.feed_command, options.encode, options.decode
-    )
+    program_options.check_commands(options.command, options.setup)
     service = _service(options, origin)
     given = ServiceInput(service, _records(options, service))
     within_ms = opt.duration_ms(options.within, "--within")
@@ -290,20 +218,20 @@ def _subject(options: Options, origin: Path | None, *, has_slow_failovers: bool)
     plan = Plan(
         topics=[topic.name for topic in service.topics],
         writes=service.writes,
-        answers_each_input=not options.filter and not options.feed_from and not options.check,
+        answers_each_input=not service.filters and not options.feed_from and not service.check,
         group=service.group,
         has_ids=service.id_of is not None,
         within_ns=within_ms * NS_PER_MS,
         once=service.once,
         ordered=options.ordered,
         instances=_instances(options.instances),
-        has_check=bool(options.check),
+        has_check=bool(service.check),
         has_setup=bool(options.setup),
-        has_feed_command=bool(options.feed_command),
+        has_feed_command=bool(service.deliver),
         has_destination=bool(options.destination),
         has_slow_failovers=has_slow_failovers,
     )
-    if options.feed_command:
+    if service.deliver:
         plan = replace(plan, inputs=given.offered())
     elif given.records:
         inputs, *other_inputs = given.of_topics()
@@ -317,7 +245,6 @@ def _subject(options: Options, origin: Path | None, *, has_slow_failovers: bool)
         feeds=given.feeds,
         comparable=given.comparable,
         stop_within_s=STOP_WITHIN_S if stop_within_ms is None else stop_within_ms / 1000,
-        check=options.check,
         setup=options.setup,
         destination=_destination(options.destination),
         host=LOOPBACK if options.host in ("", "localhost") else options.host,
@@ -326,7 +253,7 @@ def _subject(options: Options, origin: Path | None, *, has_slow_failovers: bool)
     )
 
 
-def _records(options: RecordOptions, service: ServiceSpec) -> int:
+def _records(options: Options, service: ServiceSpec) -> int:
     """Return the number of records that each run is fed. A rate, as `certify` takes it, leaves the default."""
     records = 0
     is_rate = options.feed.endswith("/s")
@@ -338,8 +265,8 @@ def _records(options: RecordOptions, service: ServiceSpec) -> int:
         records = max(RECORDS_DEFAULT, len(service.feed.templates))
     if records > RECORDS_MAX:
         raise opt.usage(f"each run can be fed at most {RECORDS_MAX} records", f"--feed {RECORDS_DEFAULT}")
-    if not records and (options.feed_command or options.reads):
-        option = "--feed-command" if options.feed_command else "--reads"
+    if not records and (service.deliver or options.given["reads"]):
+        option = "--feed-command" if service.deliver else "--reads"
         raise opt.usage(f"{option} needs at least one record", f"--feed {RECORDS_DEFAULT}")
     return records
 
@@ -355,7 +282,7 @@ def _check_points(points: list[Point], options: Options, plan: Plan) -> None:
     """Raise ClusterError (usage) if the program lacks what a requested fault needs."""
     requests = {point.request for point in points}
     if options.odd_input or INPUT in requests:
-        if options.feed_command:
+        if plan.has_feed_command:
             raise opt.usage("odd input cannot be fed through --feed-command", "put odd records into --feed-from")
         if not plan.inputs:
             raise opt.usage("odd input needs input to go between", "--reads TOPIC")

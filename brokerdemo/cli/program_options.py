@@ -1,11 +1,12 @@
-"""Command-line options shared by `certify` and `explore`, which run a user's program on a temporary cluster."""
+"""Options shared by `certify`, `explore` and `watch`. Those of a service derive from `service_options.py`."""
 
+import inspect
 import os
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
-from dataclasses import replace
+from dataclasses import MISSING, dataclass, field, fields, replace
 from pathlib import Path
-from typing import Annotated, Any, NamedTuple
+from typing import Annotated, Any, NamedTuple, dataclass_transform
 
 import typer
 
@@ -13,11 +14,21 @@ from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.report_files import write_report
 from brokerdemo.cli.up_settings import Setting, command_line_option, parse_fields, warn_of_ignored_settings
-from brokerdemo.cluster.up_options import UpOptions, by_precedence
+from brokerdemo.cluster.up_options import TopicSpec, UpOptions, by_precedence
 from brokerdemo.common.errors import ClusterError, Code
-from brokerdemo.testing.judge.verdict import ACCEPTABLE, Verdict
+from brokerdemo.testing.harness.programs.service_options import (
+    INPUT,
+    MATCHING,
+    VERDICT,
+    DrivenOptions,
+    Flag,
+    WatchedOptions,
+    flags_of,
+)
+from brokerdemo.testing.judge.verdict import Verdict
 lazy from brokerdemo.testing.harness.programs.feed import Feed
 lazy from brokerdemo.testing.harness.programs.program import parse_command
+lazy from brokerdemo.testing.harness.programs.service_spec import ServiceSpec
 
 COMMAND = typer.Argument(
     metavar="'COMMAND ...'",
@@ -25,52 +36,99 @@ COMMAND = typer.Argument(
     show_default=False,
 )
 Command = Annotated[str, COMMAND]
-FEED_FROM = typer.Option(
-    "--feed-from", metavar="PATH", description="Feed a file's lines, in which {n} is a counter, or a folder's files."
-)
-FeedCommand = Annotated[
-    str, typer.Option("--feed-command", metavar="COMMAND", description="Command that delivers the record on its stdin.")
-]
-Once = Annotated[bool, typer.Option("--once", description="Fail if a record is written twice.")]
-KeyDelimiter = Annotated[
-    str,
-    typer.Option("-K", "--key-delimiter", metavar="TEXT", description="Split each line into key and value at TEXT."),
-]
-IdField = Annotated[
-    str, typer.Option("--id-field", metavar="NAME", description="JSON field that links an output to its input.")
-]
-Reads = Annotated[
-    list[str] | None,
-    typer.Option(
-        "--reads", metavar="TOPIC[:PARTS]", description="Create the service's input, and feed it. Repeatable."
-    ),
-]
-Writes = Annotated[
-    list[str] | None,
-    typer.Option(
-        "--writes", metavar="TOPIC[,DLQ]", description="Create its output, and count the records. Repeatable."
-    ),
-]
-Ids = Annotated[
-    list[str] | None,
-    typer.Option("--id", metavar="[TOPIC=]PLACE", description="A record's id: key, value, header:NAME or field:PATH."),
-]
-Decode = Annotated[
-    str, typer.Option("--decode", metavar="COMMAND", description="Command that turns a record's value into text.")
-]
-Encode = Annotated[
-    str, typer.Option("--encode", metavar="COMMAND", description="Command that turns an input's text into bytes.")
-]
-Headers = Annotated[
-    list[str] | None,
-    typer.Option("--header", metavar="NAME=VALUE", description="Give each input a header. Repeatable."),
-]
-Group = Annotated[str, typer.Option("--group", metavar="NAME", description="Consumer group of the service.")]
-Accept = Annotated[
-    list[str] | None,
-    typer.Option("--accept", metavar="NAME", description=f"Tolerate {', '.join(ACCEPTABLE)}. Repeatable."),
-]
 Junit = Annotated[str, typer.Option("--junit", metavar="FILE", description="Also write JUnit XML to this file.")]
+
+
+def _field_of(flag: Flag) -> str:
+    """Return the name of a flag's field, under which `--resume` stores it."""
+    return flag.name.removeprefix("--").replace("-", "_")
+
+
+@dataclass_transform(frozen_default=True, field_specifiers=(field,))
+def flag_group[T](derived_from: type | None = None) -> Callable[[type[T]], type[T]]:
+    """Make a class a frozen dataclass of flags, and a group for `with_option_groups`.
+
+    It gets a field for each option of a service in `derived_from`, unless it declares that field itself.
+    """
+
+    def decorate(cls: Any) -> Any:
+        derived: dict[str, object] = {}
+        for flag in flags_of(derived_from).values() if derived_from else ():
+            spellings, is_list = filter(None, (flag.short, flag.name)), flag.default == ()
+            option = typer.Option(*spellings, metavar=flag.metavar or None, description=flag.does)
+            derived[_field_of(flag)] = Annotated[list[str] if is_list else type(flag.default), option]
+            setattr(cls, _field_of(flag), field(default_factory=list) if is_list else flag.default)
+        cls.__annotations__ = derived | cls.__annotations__
+        members = fields(dataclass(cls, frozen=True))
+        cls._fields = [member.name for member in members]
+        cls.__signature__ = inspect.Signature(
+            [
+                inspect.Parameter(
+                    member.name,
+                    inspect.Parameter.POSITIONAL_OR_KEYWORD,
+                    default=[] if member.default is MISSING else member.default,
+                    annotation=member.type,
+                )
+                for member in members
+            ]
+        )
+        return cls
+
+    return decorate
+
+
+def values_of(flags: object, options: type = WatchedOptions) -> dict[str, Any]:
+    """Return the values of a group's derived flags, by their names in Python."""
+    return {name: getattr(flags, _field_of(flag)) for name, flag in flags_of(options).items()}
+
+
+@flag_group(DrivenOptions)
+class ServiceFlags:
+    """The flags that describe a service to `certify` and `explore`."""
+
+    topic: Annotated[
+        list[str], typer.Option("--topic", metavar="NAME:PARTS:RF", description="Create a topic first. Repeatable.")
+    ] = field(default_factory=list)
+    feed_from: Annotated[
+        list[str],
+        typer.Option(
+            "--feed-from",
+            metavar="PATH",
+            description="Feed a file's lines, in which {n} is a counter, or a folder's files.",
+        ),
+    ] = field(default_factory=list)
+    header: Annotated[
+        list[str], typer.Option("--header", metavar="NAME=VALUE", description="Give each input a header. Repeatable.")
+    ] = field(default_factory=list)
+
+    @property
+    def given(self) -> dict[str, Any]:
+        """The values of `DrivenOptions`."""
+        return values_of(self, DrivenOptions)
+
+    @property
+    def topics(self) -> list[TopicSpec]:
+        return [TopicSpec.parse(text) for text in self.topic]
+
+    def service(self, brokers: int, origin: Path | None = None, **changes: Any) -> ServiceSpec:
+        """Return the service, with `changes` to what is `given`. Paths refer to `origin`. Raises ClusterError."""
+        given = self.given | changes
+        for command in filter(None, (given[name] for name in ("check", "feed", "encode", "decode"))):
+            parse_command(command)
+        paths = [os.fspath(origin / path) if origin else path for path in self.feed_from] or [""]
+        if len(",".join(given["reads"]).split(",")) == 1:
+            paths = paths[-1:]  # as with any option that takes one value, the last one counts
+        headers = tuple(map(_header, self.header))
+        feeds = [replace(feed(path, given["key_delimiter"]), headers=headers) for path in paths]
+        return ServiceSpec.parse(topics=self.topics, brokers=brokers, feeds=feeds, **given)
+
+
+def service_sections(of_input: str, of_verdict: str) -> dict[str, str]:
+    """Return the sections of a help that list the `ServiceFlags`. The arguments list a command's own flags."""
+    sections = {INPUT: f"--topic --feed-from --header {of_input}", VERDICT: of_verdict, MATCHING: "--expect"}
+    for flag in flags_of(DrivenOptions).values():
+        sections[flag.section] += f" {flag.name}"
+    return sections
 
 
 class BehaviourFlags(NamedTuple):
@@ -146,15 +204,6 @@ def feed(path: str, key_delimiter: str) -> Feed:
     for warning in given.warnings:
         screen.warn(f"--feed-from {warning}")
     return given
-
-
-def feeds(paths: Sequence[str], reads: Sequence[str], key_delimiter: str, headers: Sequence[str]) -> list[Feed]:
-    """Return the feeds that `--feed-from` and `--header` describe, for `ServiceSpec.parse`. Raises ClusterError."""
-    paths = paths or [""]
-    if len(",".join(reads).split(",")) == 1:
-        paths = paths[-1:]  # as with any option that takes one value, the last one counts
-    parsed = tuple(map(_header, headers))
-    return [replace(feed(path, key_delimiter), headers=parsed) for path in paths]
 
 
 def _header(text: str) -> tuple[str, bytes]:

@@ -1,40 +1,37 @@
 """The `watch begin` and `watch end` commands, which offer `brokers.watch()` to tests in any language."""
 
 import os
-from typing import Annotated, Any, NamedTuple
+from dataclasses import field
+from typing import Annotated, Any
 
 import typer
 
 from brokerdemo.cli import program_options, screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cluster import state_dir
+from brokerdemo.testing.harness.programs.service_options import WatchedOptions
 from brokerdemo.testing.judge.verdict import Verdict
 lazy from brokerdemo.testing.harness.clients.watch import parse_expect
 lazy from brokerdemo.testing.harness.fixtures.shell_fixture import ShellFixture
 
 
-class WatchFlags(NamedTuple):
-    """The options of `watch begin` and `watch end`, as a group for `with_option_groups`."""
+@program_options.flag_group(WatchedOptions)
+class WatchFlags:
+    """The options of `watch begin` and `watch end`. A watch creates no topic, so two of them have another help."""
 
     reads: Annotated[
-        list[str] | None, typer.Option("--reads", metavar="TOPIC", description="The service's input. Repeatable.")
-    ] = None
+        list[str], typer.Option("--reads", metavar="TOPIC", description="The service's input. Repeatable.")
+    ] = field(default_factory=list)
     writes: Annotated[
-        list[str] | None,
+        list[str],
         typer.Option(
             "--writes", metavar="TOPIC[,DLQ]", description="Require an output here for each input. Repeatable."
         ),
-    ] = None
+    ] = field(default_factory=list)
     expect: Annotated[
-        list[str] | None,
+        list[str],
         typer.Option("--expect", metavar="OUTPUT=INPUT", description="The same as --reads INPUT --writes OUTPUT."),
-    ] = None
-    id_of: program_options.Ids = None
-    id_field: program_options.IdField = ""
-    decode: program_options.Decode = ""
-    group: program_options.Group = ""
-    once: program_options.Once = False
-    accept: program_options.Accept = None
+    ] = field(default_factory=list)
     drain: Annotated[
         str,
         typer.Option("--drain", metavar="DURATION", description="Wait this long for all outputs; fail without them."),
@@ -42,10 +39,10 @@ class WatchFlags(NamedTuple):
 
     def given(self) -> dict[str, Any]:
         """Return the options that are set, as arguments for `WatchOptions.parse`."""
-        pairs = set(map(parse_expect, self.expect or ()))
+        pairs = set(map(parse_expect, self.expect))
         if len(dict(pairs)) < len(pairs):
             raise opt.usage("a watch can match an output topic to only one input topic", "name each output once")
-        options = self._asdict() | {"expect": dict(sorted(pairs))}
+        options = program_options.values_of(self) | {"expect": dict(sorted(pairs)), "drain": self.drain}
         return {name: value for name, value in options.items() if value}
 
 

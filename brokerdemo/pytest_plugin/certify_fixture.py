@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
+from typing import Any, Unpack
 
 import pytest
 import trio
@@ -29,8 +29,8 @@ from brokerdemo.testing.harness.fixtures.evidence_folder import folder_for
 from brokerdemo.testing.harness.fixtures.synchronous_cluster import Brokers
 from brokerdemo.testing.harness.programs.feed import Feed
 from brokerdemo.testing.harness.programs.run_variables import PORT_VARIABLE, RunVariables
+from brokerdemo.testing.harness.programs.service_options import DrivenOptions, refuse_unknown
 from brokerdemo.testing.harness.programs.service_spec import ServiceSpec
-from brokerdemo.testing.judge.identifiers import Message
 from brokerdemo.testing.judge.verdict import Verdict
 
 _DEFAULTS = {"n": 3, "like_kafka": True, "topics": {}}
@@ -65,25 +65,13 @@ class Certify:
         self,
         command: str | Sequence[str | os.PathLike[str]],
         *,
-        reads: str | Sequence[str] = "",
-        writes: str | Sequence[str] = (),
         records: Records | Mapping[str, Records] = "{n}",
-        key_delimiter: str = "",
         headers: Mapping[str, str | bytes] | None = None,
-        encode: str | Callable[[bytes], bytes] = "",
         rate: str = "",
-        feed: str | Callable[[bytes], object] = "",
-        check: str | Callable[[list[bytes]], object] | Callable[[list[Message], list[Message]], object] = "",
-        once: bool = False,
-        filters: bool = False,
-        accept: str | Sequence[str] = (),
         faults: str | Sequence[str] = (),
         within: str | None = None,
-        id_field: str = "",
-        id_of: str | Sequence[str] | Callable[[Message], object] = (),
-        decode: str | Callable[[Message], object] = "",
-        group: str = "",
         like_kafka: bool | None = None,
+        **described: Unpack[DrivenOptions],
     ) -> Certified:
         """Run the service, and return its counts and waits. Fail the test unless the verdict is "passed".
 
@@ -91,63 +79,32 @@ class Certify:
             command: Starts the service, which gets the address as `{bootstrap}` and in `$KAFKA_BOOTSTRAP_SERVERS`.
             reads: The input topic, which is created and fed. `"orders:6"` gives it six partitions. Each topic of a
                 list gets a record with the same `{n}`, and those of the first are counted.
-            writes: The output topic, or a list of topics that each need an output for every input.
-                `"invoices,rejected"` accepts an output in either topic.
             records: The text of each input, in which `{n}` is a running number. A list is fed in a cycle, and a
                 `Path` is read as by `--feed-from`. A dict has the records for each topic of `reads`.
-            key_delimiter: Splits each record into its key and its value.
             headers: The headers of each input. A value may contain `{n}`.
-            encode: Turns the value of each input into the bytes to write. A command gets it on stdin.
             rate: Inputs per second, such as `"100/s"`. The default is 20, or less if the service lags.
-            feed: Delivers one record in the place of our producer. A command gets it on stdin. A function gets it as
-                bytes, and rejects it by raising an exception or returning False.
-            check: Verifies the service's effects after it has stopped. A function fails by raising an exception or
-                returning False. If it needs two arguments, it gets the inputs and the outputs as lists of `Message`,
-                and otherwise the list of accepted records as bytes. A command gets files, as `--check` does.
-            once: Fail if an output is written twice.
-            filters: Declare that the service drops some inputs. Only the default `records`, plain numbers, need that.
-            accept: The findings that do not fail the test: `"lost"`, `"at-risk"`, `"crashed"` or `"stuck"`.
             faults: The names of the faults to try, instead of the usual four.
             within: How long the service may stall, or hold an output back. The default is `"60s"`.
-            id_field: The JSON field that links an output to its input. Inferred by default.
-            id_of: A function that returns the id of an input or an output, which is compared as text. None means
-                that an input needs no output, and a list that an output covers several inputs. A text or a list of
-                texts names a place, as `--id` does: `"key"`, `"header:order"` or `"invoices=field:order.id"`.
-            decode: Turns the value of each input and output into text, or into data that is treated as JSON.
-            group: The service's consumer group. Inferred by default.
             like_kafka: False chooses our quick failovers.
         """
+        refuse_unknown(described, DrivenOptions, "certify")
         argument = {} if like_kafka is None else {"like_kafka": like_kafka}
         shape = by_precedence(command_line=argument, declared=self._shape, defaults=_DEFAULTS)
         directory = self._directories.mktemp("certify")
         try:
             if trio.lowlevel.in_trio_run():
                 raise ValueError("it blocks, so call it from a test that is not async")
-            if any(map(inspect.iscoroutinefunction, (feed, check, encode, decode, id_of))):
+            if any(map(inspect.iscoroutinefunction, described.values())):
                 raise ValueError(
                     "the feed, the check and the other functions cannot be async; call asyncio.run() in them"
                 )
             feeds = [
-                self._feed(of_topic, key_delimiter, dict(headers or {}))
-                for of_topic in _records_by_topic(records, _tuple(reads))
+                self._feed(of_topic, described.get("key_delimiter", ""), dict(headers or {}))
+                for of_topic in _records_by_topic(records, _tuple(described.get("reads", "")))
             ]
             cluster = options_of(shape)
             service = ServiceSpec.parse(
-                reads=reads,
-                writes=writes,
-                topics=cluster.topics or (),
-                brokers=cluster.brokers,
-                feeds=feeds,
-                deliver=feed,
-                key_delimiter=key_delimiter,
-                encode=encode,
-                decode=decode,
-                id_of=id_of,
-                id_field=id_field,
-                group=group,
-                once=once,
-                accept=accept,
-                is_fixture=True,
+                topics=cluster.topics or (), brokers=cluster.brokers, feeds=feeds, is_fixture=True, **described
             )
             options = for_service(
                 command if isinstance(command, str) else shlex.join(map(str, command)),
@@ -156,8 +113,6 @@ class Certify:
                 brokers=cluster.brokers,
                 faults=_tuple(faults),
                 feed_per_s=parse_load(str(rate or 0)),
-                check=check,
-                is_filter=filters,
                 within_ms=None if within is None else parse_ms(str(within)),
             )
         except (ClusterError, ValueError) as error:

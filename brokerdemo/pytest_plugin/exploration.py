@@ -24,7 +24,7 @@ from brokerdemo.testing.explore.planning.destination import DESTINATION, Destina
 from brokerdemo.testing.explore.planning.points import left_out_hang
 from brokerdemo.testing.explore.scheduling.progress import ProgressEstimator
 from brokerdemo.testing.explore.verdicts.outcomes import Outcome, Results, split_accepted
-from brokerdemo.testing.harness.clients.watch import NotPassed, Watch
+from brokerdemo.testing.harness.clients.watch import NotPassed
 from brokerdemo.testing.harness.fixtures.synchronous_cluster import Brokers
 from brokerdemo.testing.judge.history import ProgramHistory
 from brokerdemo.testing.judge.known_bugs import known_bug
@@ -97,19 +97,11 @@ def call_body(item: pytest.Item, run: Run) -> Generator[None, object, object]:
 def _watched(brokers: Brokers, run: Run) -> Iterator[None]:
     """Judge the block by the watch that the arguments of the marker describe, if any. Raises ClusterError (usage)."""
     options = run.options
-    if not any([options.reads, options.writes, options.id_of, options.decode, options.once]):
+    if not any(options.service.values()):
         yield
         return
-    watch = Watch(
-        brokers.aio,
-        reads=options.reads,
-        writes=options.writes,
-        id_of=options.id_of,
-        decode=options.decode,
-        once=options.once,
-        accept=split_accepted(_texts(options.accept))[0],
-    )
-    brokers.aio.watches.append(watch)
+    accepted, _ = split_accepted(_texts(options.accept))
+    watch = brokers.aio.watch(**options.service | {"accept": sorted(accepted)})
     brokers._run(watch.__aenter__)
     yield
     brokers._run(partial(watch.__aexit__, None))
@@ -162,7 +154,7 @@ def _explore(item: pytest.Item, marker: pytest.Mark | None) -> list[pytest.TestR
 
 def _options(item: pytest.Item, marker: pytest.Mark | None) -> tuple[Options, list[Point]]:
     """Return the arguments of the marker, and the points that are named. Raises an error for a wrong one."""
-    options = Options(*marker.args, **marker.kwargs) if marker else Options()
+    options = Options.parse(*marker.args, **marker.kwargs) if marker else Options()
     split_accepted(_texts(options.accept))
     if options.destination:
         parse_destination(options.destination)
@@ -172,7 +164,7 @@ def _options(item: pytest.Item, marker: pytest.Mark | None) -> tuple[Options, li
 
 def _opening(results: Results[Run], options: Options) -> str:
     faults = some(map(str, results.points), 3) if results.are_chosen else "one in each run, at each type of request"
-    judged_by = ["the test's assertions", *(["a watch"] if options.reads or options.writes else [])]
+    judged_by = ["the test's assertions", *(["a watch"] if any(options.service.values()) else [])]
     timing = "that of the test's cluster"
     return opening_line(faults=faults, timing=timing, judged_by=judged_by, accepted=results.accepted)
 

@@ -21,8 +21,8 @@ from brokerdemo.pytest_plugin.session import RUN
 
 _MARKER = (
     "explore(client='', at=(), accept=(), first=False, strict=False, setup='', destination='', proxy_host=..., "
-    "reads=(), writes=(), id_of=(), decode='', once=False): "
-    "rerun the test once for each fault that can be injected into the Kafka requests it sends"
+    "**service): rerun the test once for each fault that can be injected into the Kafka requests it sends; "
+    "`service` are arguments of brokers.watch, such as reads and writes"
 )
 
 

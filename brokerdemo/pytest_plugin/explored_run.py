@@ -5,7 +5,8 @@ import threading
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field, fields, replace
+from typing import Any, Self
 
 import pytest
 
@@ -27,9 +28,9 @@ from brokerdemo.testing.harness.fixtures.synchronous_cluster import Brokers
 from brokerdemo.testing.harness.observation.waiting import run_in_real_time
 from brokerdemo.testing.harness.programs.program import STOPPED
 from brokerdemo.testing.harness.programs.service import Service, own_addresses
+from brokerdemo.testing.harness.programs.service_options import WatchedOptions, refuse_unknown
 from brokerdemo.testing.harness.programs.service_runner import ServiceRunner
 from brokerdemo.testing.judge.history import ProgramHistory
-from brokerdemo.testing.judge.identifiers import Decode, IdOf
 
 POLL_S = 0.02
 WITHIN_NS = 15 * NS_PER_S
@@ -42,7 +43,7 @@ type _Fault = RequestFault | ProxiedDestination
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Options:
-    """The arguments of the `explore` marker."""
+    """The arguments of the `explore` marker. See `parse`."""
 
     client: str = ""
     """Inject faults only into requests with this client id."""
@@ -74,16 +75,18 @@ class Options:
     """
     proxy_host: str = "127.0.0.1"
     """The address of the destination's proxy. Whoever can reach it can reach the destination."""
-    reads: Iterable[str] | str = ()
-    """The input topic of a service. With `reads` or `writes`, the body of each run is also judged as by `watch`."""
-    writes: Iterable[str] | str = ()
-    """The topics that must each have an output for every input."""
-    id_of: Iterable[str] | str | IdOf = ()
-    """The id of a record, as `watch` takes it."""
-    decode: str | Decode = ""
-    """Turns the value of each input and output into text, or into data that is treated as JSON."""
-    once: bool = False
-    """Fail if an output is written twice."""
+    service: WatchedOptions = field(default_factory=WatchedOptions)
+    """With any of these, the body of each run is also judged as by `watch`."""
+
+    @classmethod
+    def parse(cls, *positional: object, **arguments: Any) -> Self:
+        """Return the arguments that the user has written. Raises TypeError."""
+        if positional:
+            raise TypeError("explore() takes only keyword arguments")
+        own = {item.name for item in fields(cls)} - {"service"}
+        service: Any = {name: arguments.pop(name) for name in list(arguments) if name not in own}
+        refuse_unknown(service, WatchedOptions, "explore")
+        return cls(service=service, **arguments)
 
 
 @dataclass(slots=True)

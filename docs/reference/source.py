@@ -15,6 +15,8 @@ from functools import cache
 from itertools import pairwise
 from typing import Any, Literal, NamedTuple, get_origin
 
+from brokerdemo.testing.harness.programs.service_options import DrivenOptions, WatchedOptions, flags_of
+
 FunctionNode = ast.FunctionDef | ast.AsyncFunctionDef
 _SECTION = re.compile(r"^(Args|Attributes|Returns|Yields|Raises):\n((?:(?:    .*)?\n)*)", re.MULTILINE)
 
@@ -30,6 +32,12 @@ class Docstring:
     def items(self, section: str) -> list[tuple[str, str]]:
         """Return the `name: description` entries of a section."""
         return re.findall(r"^    (\S[^:\n]*): (.*(?:\n        .*)*)", self.sections.get(section, ""), re.MULTILINE)
+
+    def add_arguments(self, descriptions: dict[str, str], parameters: list[str]) -> None:
+        """Describe the arguments that the section `Args` lacks, and put all in the order of the `parameters`."""
+        described = descriptions | dict(self.items("Args"))
+        names = [name for text in parameters if (name := text.partition(":")[0]) in described]
+        self.sections["Args"] = "".join(f"    {name}: {' '.join(described[name].split())}\n" for name in names)
 
 
 class Field(NamedTuple):
@@ -90,6 +98,8 @@ class Module:
                 else name[0]
             )
 
+        if isinstance(node, ast.Subscript) and self.text(node.value) == "Annotated":
+            node = node.slice.elts[0]
         text = self.text(node)
         return re.sub(r"\w+", expand, text if "Literal" in text else text.replace('"', ""))
 
@@ -114,7 +124,12 @@ class Module:
         if arguments.vararg or arguments.kwonlyargs:
             parameters.append("*" + (parameter(arguments.vararg) if arguments.vararg else ""))
         parameters += map(parameter, arguments.kwonlyargs, arguments.kw_defaults, strict=True)
-        if arguments.kwarg:
+        doc = Docstring(ast.get_docstring(node))
+        if arguments.kwarg and (options := service_options(self.text(arguments.kwarg.annotation))):
+            first = parameters.index("*") + 1
+            parameters[first:first] = [f"{option.name}: {option.type} = {option.default}" for option in options]
+            doc.add_arguments({option.name: option.doc for option in options}, parameters)
+        elif arguments.kwarg:
             parameters.append("**" + parameter(arguments.kwarg))
         return Function(
             name=node.name,
@@ -122,7 +137,7 @@ class Module:
             decorators=[self.text(decorator) for decorator in node.decorator_list],
             parameters=[text for text in parameters if text not in ("self", "cls")],
             returns=self.annotation(node.returns),
-            doc=Docstring(ast.get_docstring(node)),
+            doc=doc,
         )
 
     def assignments(self, body: list[ast.stmt], prefix: str = "") -> Iterator[Field]:
@@ -141,6 +156,17 @@ class Module:
 
 
 module = cache(Module)
+
+
+def service_options(annotation: str) -> list[Field]:
+    """Return each option of a service that an annotation such as `Unpack[WatchedOptions]` stands for, if any."""
+    for options in (WatchedOptions, DrivenOptions):
+        if annotation in (options.__name__, f"Unpack[{options.__name__}]"):
+            source = module(options.__module__)
+            bodies = [source.nodes[cls.__name__].body for cls in (*options.__orig_bases__, options)]
+            defaults = {name: repr(flag.default).replace("'", '"') for name, flag in flags_of(options).items()}
+            return [item._replace(default=defaults[item.name]) for body in bodies for item in source.assignments(body)]
+    return []
 
 
 def read_function(function: Any) -> Function:
@@ -165,6 +191,9 @@ def read_class(cls: type) -> Class:
     bases = [source.names.get(name, getattr(builtins, name, None)) for name in base_names]
     result = Class(Docstring(ast.get_docstring(node)), [base for base in bases if isinstance(base, type)])
     fields = list(source.assignments(node.body))
+    for group in [entry for entry in fields if service_options(entry.type)]:
+        fields.remove(group)
+        fields += [option for option in service_options(group.type) if option.name not in cls.__annotations__]
     if any(keyword.arg == "total" for keyword in node.keywords):  # TypedDict, total=False
         fields = [entry._replace(type=f"NotRequired[{entry.type}]") for entry in fields]
     for child in node.body:

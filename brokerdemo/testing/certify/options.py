@@ -50,10 +50,6 @@ class CertifyOptions:
     judging: Judging = Judging.REQUESTS
     expect: tuple[Expectation, ...] = ()
     """The outputs that the requests must show before their inputs are committed."""
-    check: str | Callable[..., object] = ""
-    """A command or a function that verifies the program's effects after the last fault."""
-    is_filter: bool = False
-    """True if the user has declared that some inputs need no output."""
     is_script: bool = False
     """True if the program may exit with code 0 at any time."""
     feed_per_s: int = 0
@@ -106,6 +102,14 @@ class CertifyOptions:
         return ""
 
     @property
+    def check(self) -> str | Callable[..., object]:
+        return self.service.check
+
+    @property
+    def is_filter(self) -> bool:
+        return self.service.filters
+
+    @property
     def is_counted(self) -> bool:
         return self.judging is Judging.OUTPUTS
 
@@ -130,8 +134,6 @@ def for_service(
     brokers: int,
     faults: Sequence[str],
     feed_per_s: int,
-    check: str | Callable[..., object],
-    is_filter: bool,
     within_ms: int | None,
 ) -> CertifyOptions:
     """Return the options for a service whose topics are named. Empty `faults` and `feed_per_s` get their defaults.
@@ -156,8 +158,6 @@ def for_service(
         imitates_kafka=cluster.has_kafka_timing and not cluster.lacks(START_OPTIONS),
         judging=_judging(service),
         expect=service.expectations,
-        check=check,
-        is_filter=is_filter,
         feed_per_s=feed_per_s or (default_per_s if has_feed else 0),
         adapts_rate=not feed_per_s,
         within_ms=within_ms,

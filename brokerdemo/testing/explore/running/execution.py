@@ -73,7 +73,6 @@ class Subject:
     comparable: Convert | None = field(default=None, compare=False)
     """Converts a stored record to the form that `plan.inputs` have."""
     stop_within_s: float = STOP_WITHIN_S
-    check: str = ""
     setup: str = ""
     destination: Address | None = None
     host: str = LOOPBACK
@@ -84,6 +83,10 @@ class Subject:
     """The directory against which relative paths in the commands are resolved."""
     gets_zookeeper_variable: bool = True
     """False if the program is not given our server in $ZOOKEEPER_CONNECT."""
+
+    @property
+    def check(self) -> str:
+        return str(self.service.check)
 
     @property
     def feed_command(self) -> str:

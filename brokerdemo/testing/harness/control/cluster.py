@@ -12,10 +12,10 @@ waiting when the new leaders are already serving.
 import math
 import random
 import uuid
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from contextlib import AbstractAsyncContextManager, contextmanager, nullcontext, suppress
 from functools import partial
-from typing import Any, cast
+from typing import Any, Unpack, cast
 
 import trio
 
@@ -54,7 +54,7 @@ from brokerdemo.testing.harness.observation.view import (
     show_warning,
 )
 from brokerdemo.testing.harness.observation.waiting import Event, NotInTime, NotRecovered
-from brokerdemo.testing.judge.identifiers import Message
+from brokerdemo.testing.harness.programs.service_options import WatchedOptions, refuse_unknown
 lazy from brokerdemo.cluster.external.supervisor import until_aborted
 
 Record = Callable[[str, float, str], None]
@@ -635,18 +635,7 @@ class Cluster(ClusterObserver):
     # --- clients and measurements
 
     def watch(
-        self,
-        expect: Mapping[str, str] | None = None,
-        *,
-        reads: str | Sequence[str] = (),
-        writes: str | Sequence[str] = (),
-        id_of: str | Sequence[str] | Callable[[Message], object] = (),
-        id_field: str | None = None,
-        decode: str | Callable[[Message], object] = "",
-        group: str | None = None,
-        once: bool = False,
-        accept: str | Sequence[str] = (),
-        drain: str | None = None,
+        self, expect: Mapping[str, str] | None = None, *, drain: str | None = None, **service: Unpack[WatchedOptions]
     ) -> Watch:
         """Return a context manager that checks the clients inside the block for lost and duplicated records.
 
@@ -654,17 +643,6 @@ class Cluster(ClusterObserver):
 
         Args:
             expect: Another way to give `reads` and `writes`, such as `{"invoices": "orders"}`.
-            reads: The input topic of the service. Each of its records must get an output. Of a list of topics, as
-                for a join, only the first needs outputs, but the watch is not judged unless a record of each is read.
-            writes: The output topic, or a list of topics that each need an output for every input.
-                `"invoices,rejected"` accepts an output in either topic.
-            id_of: A function that returns the id of an input or an output, or its place, as `--id` takes it:
-                `"key"`, `"header:order"` or `"invoices=field:order.id"`.
-            id_field: The JSON field that links an output record to its input record. Inferred by default.
-            decode: Turns the value of each input and output into text, or into data that is treated as JSON.
-            group: The consumer group of the service under test. Inferred by default.
-            once: Fail if a record is written twice.
-            accept: The findings to tolerate: `"lost"`, `"at-risk"` or `"stuck"`.
             drain: A timeout, such as `"60s"`. The end of the block waits that long for the output of every input,
                 and fails without it. By default it waits 15 s, and an input without an output leaves it not judged.
 
@@ -674,19 +652,8 @@ class Cluster(ClusterObserver):
             ClusterError: If the cluster is external, or the arguments contradict each other. At the end of the block,
                 if an expected topic does not exist, nobody read the input, or the two topics are swapped.
         """
-        created = Watch(
-            self,
-            expect,
-            reads=reads,
-            writes=writes,
-            id_of=id_of,
-            id_field=id_field,
-            decode=decode,
-            group=group,
-            once=once,
-            accept=accept,
-            drain=drain,
-        )
+        refuse_unknown(service, WatchedOptions, "watch")
+        created = Watch(self, expect, drain=drain, **service)
         self.watches.append(created)
         return created
 

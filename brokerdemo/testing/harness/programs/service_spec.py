@@ -2,12 +2,13 @@
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Self
+from typing import Any, Self, Unpack
 
 from brokerdemo.cluster.up_options import TopicSpec
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.plurals import plural
 from brokerdemo.testing.harness.programs.feed import Feed
+from brokerdemo.testing.harness.programs.service_options import DrivenOptions
 from brokerdemo.testing.harness.programs.user_commands import decoder
 from brokerdemo.testing.judge.expectations import Expectation
 from brokerdemo.testing.judge.identifiers import Decode, Identifiers, IdOf, IdPlaces
@@ -45,6 +46,10 @@ class ServiceSpec:
     id_field: str = ""
     group: str = ""
     once: bool = False
+    check: str | Callable[..., object] = ""
+    """A command or a function that verifies the service's effects after it has stopped."""
+    filters: bool = False
+    """True if the user has declared that some inputs need no output."""
     accepted: frozenset[str] = frozenset()
     """The findings that do not fail a run."""
     is_fixture: bool = False
@@ -54,28 +59,20 @@ class ServiceSpec:
     def parse(
         cls,
         *,
-        reads: Texts = (),
-        writes: Texts = (),
         topics: Sequence[TopicSpec] = (),
         brokers: int = 3,
         feeds: Sequence[Feed] = (),
-        deliver: str | Callable[[bytes], object] = "",
-        key_delimiter: str = "",
-        encode: str | Callable[[bytes], bytes] = "",
-        decode: str | Decode = "",
-        id_of: Texts | IdOf = (),
-        id_field: str = "",
-        group: str = "",
-        once: bool = False,
-        accept: Texts = (),
         is_fixture: bool = False,
+        **options: Unpack[DrivenOptions],
     ) -> Self:
         """Return the service that the options of a command, or the arguments of a fixture, describe.
 
         A topic of `reads` or `writes` may be given as `NAME:PARTITIONS:RF`. Otherwise it has the shape that `topics`
         gives it, or the default one for a cluster of so many `brokers`. There is either one item in `feeds` for all
-        input topics, or one for each. `id_of` is a function, or the places of `--id`. Raises ClusterError (usage).
+        input topics, or one for each. Raises ClusterError (usage).
         """
+        given: dict[str, Any] = dict(options)
+        reads, writes = given.pop("reads", ()), given.pop("writes", ())
         declared = {topic.name: topic for topic in topics}
 
         def shaped(text: str, partitions: int) -> TopicSpec:
@@ -94,21 +91,16 @@ class ServiceSpec:
             topics=(*named.values(), *(topic for topic in topics if topic.name not in named)),
             feeds=_feed_of_each(input_names, feeds),
             feed=feeds[0] if feeds else Feed(),
-            deliver=deliver,
-            key_delimiter=key_delimiter,
-            encode=encode,
-            decode=decode,
-            id_of=_id_function(id_of, "id_of=" if is_fixture else "--id "),
-            id_field=id_field,
-            group=group,
-            once=once,
-            accepted=parse_accepted(accept),
+            deliver=given.pop("feed", ""),
+            id_of=_id_function(given.pop("id_of", ()), "id_of=" if is_fixture else "--id "),
+            accepted=parse_accepted(given.pop("accept", ())),
             is_fixture=is_fixture,
+            **given,
         )
-        service._check()
+        service._refuse_contradictions()
         return service
 
-    def _check(self) -> None:
+    def _refuse_contradictions(self) -> None:
         """Raise ClusterError (usage) if the description contradicts itself."""
         if len(set(self.reads)) < len(self.reads):
             raise _usage("an input topic is named twice", "name each once")

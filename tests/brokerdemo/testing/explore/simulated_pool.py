@@ -7,6 +7,7 @@ from brokerdemo.testing.explore.running.execution import Subject
 from brokerdemo.testing.explore.scheduling.controls import Controls
 from brokerdemo.testing.explore.verdicts.clean_runs import CleanRuns
 from brokerdemo.testing.harness.control.cluster_spec import ClusterSpec
+from brokerdemo.testing.harness.programs.service_spec import ServiceSpec
 from tests.brokerdemo.testing.explore.simulated_service import ORDERS, Service
 
 
@@ -30,7 +31,10 @@ class SimulatedPool:
 
 async def calibrated(work, *, command="app", control_fails=True, **options):
     plan = Plan(inputs=ORDERS, partitions=1, within_ns=15 * NS_PER_S, **options)
-    subject, clean = Subject(command=command, plan=plan, check="check" if plan.has_check else ""), CleanRuns(plan)
+    subject, clean = (
+        Subject(command=command, plan=plan, service=ServiceSpec(check="check" if plan.has_check else "")),
+        CleanRuns(plan),
+    )
     exploration = Exploration(subject=subject, clean=clean, cluster=ClusterSpec(), directory=None)
     pool = SimulatedPool(subject, clean, work, control_fails)
     await Controls(pool, clean, exploration.notes).establish_baseline()

@@ -44,8 +44,8 @@ def execute(tmp_path, monkeypatch):
     for name in ("BROKERDEMO_RUN", "BROKERDEMO_PORT", "BROKERDEMO_DESTINATION"):
         monkeypatch.delenv(name, raising=False)
 
-    async def execute(command, inputs=(), feed_command="", service=None, **options):
-        options["service"] = replace(service or ServiceSpec(), deliver=feed_command)
+    async def execute(command, inputs=(), feed_command="", check="", service=None, **options):
+        options["service"] = replace(service or ServiceSpec(), deliver=feed_command, check=check)
         plan = Plan(within_ns=NS_PER_S // 10, inputs=inputs, has_feed_command=bool(inputs))
         subject, run = Subject(command=command, plan=plan, **options), CleanRuns(plan).new_run(None, 2)
         run.directory = tmp_path / f"run-{next(numbers)}"

@@ -17,6 +17,7 @@ from brokerdemo.testing.explore.verdicts.evidence import evidence_of
 from brokerdemo.testing.explore.zookeeper import interference
 from brokerdemo.testing.explore.zookeeper.observations import ZooKeeperBaseline
 from brokerdemo.testing.explore.zookeeper.server import Server
+from brokerdemo.testing.harness.programs.service_spec import ServiceSpec
 from brokerdemo.testing.harness.zookeeper.points import parse_point
 from tests.brokerdemo.testing.explore.scripted_kafka import ScriptedKafka
 from tests.brokerdemo.testing.explore.simulated_service import ORDERS, healthy
@@ -49,7 +50,10 @@ async def execute(tmp_path):
         run = clean.new_run(parse_point(point))
         run.directory = tmp_path / f"run-{next(numbers)}"
         (run.directory / "work").mkdir(parents=True)
-        subject, kafka = Subject(command=command, plan=clean.plan, check=check), ScriptedKafka(run, kafka_program)
+        subject, kafka = (
+            Subject(command=command, plan=clean.plan, service=ServiceSpec(check=check)),
+            ScriptedKafka(run, kafka_program),
+        )
         async with trio.open_nursery() as nursery:
             await Execution(run, clean.references, subject, kafka, server, trio.CapacityLimiter(1), nursery).execute()
             nursery.cancel_scope.cancel()

@@ -81,6 +81,27 @@ def test_a_resumed_exploration_has_its_options_and_finished_points(interrupted, 
     assert (interrupted.directory / "progress.json").stat().st_mode & 0o077 == 0
 
 
+@pytest.mark.processes
+def test_each_option_of_a_service_is_restored_from_its_stored_name(interrupted):
+    stored = {"reads": ["orders"], "writes": ["invoices"], "id": ["key"], "group": "shop", "once": True, "filter": True}
+    stored |= {"decode": "cat", "encode": "cat", "header": ["a=b"], "check": "false"}
+    path = interrupted.directory / "progress.json"
+    progress = json.loads(path.read_text())
+    assert {*stored, "id_field", "feed_command", "key_delimiter", "accept"} <= progress["options"].keys()
+    progress["options"] |= stored
+    path.write_text(json.dumps(progress))
+    service = resumed_exploration(Options(), str(path.parent))[0].subject.service
+    assert (service.reads, service.writes, service.group, service.check) == (
+        ("orders",),
+        ("invoices",),
+        "shop",
+        "false",
+    )
+    assert (service.once, service.filters, service.decode, service.encode) == (True, True, "cat", "cat")
+    assert service.id_of is not None
+    assert service.feed.headers == (("a", b"b"),)
+
+
 def test_settings_that_an_earlier_release_has_saved_with_their_comment_are_the_same(interrupted):
     save_progress(interrupted, replace(OPTIONS, set="KAFKA_BROKER_ID: 1  # the only one"))
     resumed, _ = resumed_exploration(replace(OPTIONS, set="KAFKA_BROKER_ID: 1 "), str(interrupted.directory))

@@ -1,9 +1,14 @@
 """Tests the description of a service that `certify`, `explore` and `watch` share."""
 
+from unittest.mock import Mock
+
 import pytest
 
 from brokerdemo.cluster.up_options import TopicSpec
 from brokerdemo.common.errors import ClusterError
+from brokerdemo.pytest_plugin.certify_fixture import Certify
+from brokerdemo.pytest_plugin.explored_run import Options
+from brokerdemo.testing.harness.control.cluster import Cluster
 from brokerdemo.testing.harness.programs.feed import Feed
 from brokerdemo.testing.harness.programs.service_spec import ServiceSpec
 
@@ -22,7 +27,7 @@ def test_topics_get_their_own_shape_or_the_declared_one_or_the_default():
         ({"reads": ["a", "a:2"]}, "named twice"),
         ({"reads": "a", "writes": "b,a"}, "a is both the input and an output"),
         ({"reads": "a,b", "feeds": [Feed()] * 3}, "3 sets of records for 2 input topics"),
-        ({"writes": "b", "deliver": "curl", "encode": "avro"}, "which a feed replaces"),
+        ({"writes": "b", "feed": "curl", "encode": "avro"}, "which a feed replaces"),
         ({"reads": "a", "writes": "b", "id_of": "key", "id_field": "id"}, "defined twice"),
         ({"reads": "payments", "id_of": "key"}, "--reads payments --writes invoices"),
         ({"reads": "a", "writes": "b", "id_of": "c=key"}, "name a or b"),
@@ -32,3 +37,21 @@ def test_topics_get_their_own_shape_or_the_declared_one_or_the_default():
 def test_a_description_that_contradicts_itself_is_an_error(arguments, error):
     with pytest.raises(ClusterError, match=error):
         ServiceSpec.parse(**arguments)
+
+
+def test_the_marker_explore_takes_every_option_of_a_watch():
+    options = Options.parse(first=True, reads="orders", id_field="id", group="shop")
+    assert (options.first, options.service) == (True, {"reads": "orders", "id_field": "id", "group": "shop"})
+
+
+@pytest.mark.parametrize(
+    ("function", "name"),
+    [
+        (Cluster(Mock()).watch, "encode"),
+        (Options.parse, "service"),
+        (lambda **options: Certify(Mock(), {}, Mock(), Mock())("true", **options), "deliver"),
+    ],
+)
+def test_an_option_that_a_tool_lacks_is_refused(function, name):
+    with pytest.raises(TypeError, match=f"unexpected keyword argument '{name}'"):
+        function(**{name: "cat"})
