@@ -10,6 +10,7 @@ from brokerdemo.scenario import Cluster, scenario
     # Other load on the machine only adds time, so the best of three runs is judged. `make bench` judges the budgets.
     thresholds={"detect_ms": "min<500", "writable_ms": "min<3000"},
     external_thresholds={"detect_ms": "max<30000", "recovery_ms": "max<30000", "writable_ms": []},
+    accept="outage",  # a partition that has lost two replicas takes no writes until the restart
     repeat=3,
     needs=["kill", "controller"],
 )

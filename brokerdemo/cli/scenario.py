@@ -11,7 +11,7 @@ from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.up_settings import chosen_behaviour, command_line_option, parse_fields
 from brokerdemo.cluster import state_dir
 from brokerdemo.common.errors import ClusterError, Code
-from brokerdemo.testing.judge.verdict import parse_accepted
+from brokerdemo.testing.judge.verdict import VOCABULARY, parse_accepted
 lazy from brokerdemo.cli import scenario_run
 lazy from brokerdemo.cluster.external import dry_run
 lazy from brokerdemo.cluster.external.commands import ExternalOptions
@@ -164,7 +164,7 @@ def run(
     accept: Annotated[
         list[str] | None,
         typer.Option(
-            "--accept", metavar="NAME", description="Tolerate lost records or stuck writes: lost, stuck. Repeatable."
+            "--accept", metavar="NAME", description=f"Tolerate {', '.join(VOCABULARY['scenario'])}. Repeatable."
         ),
     ] = None,
     out: Annotated[
@@ -268,7 +268,7 @@ def run(
         seed=opt.whole_if_given(seed, "--seed"),
         only_run=opt.whole_if_given(only_run, "--only-run"),
         thresholds=tuple(threshold or ()),
-        accept=parse_accepted(accept or ()),
+        accept=parse_accepted(accept or (), "scenario"),
         out=Path(out) if out else None,
         cluster=state_dir.select(on).name if on else None,
         dedicated=external_flags.shared is False,

@@ -17,6 +17,7 @@ lazy from brokerdemo.testing.harness.control.cluster_arguments import (
     describe,
     options_of,
 )
+lazy from brokerdemo.testing.judge.verdict import parse_accepted
 
 
 def shape_of(marker: pytest.Mark | None, defaults: Mapping[str, Any]) -> dict[str, Any]:
@@ -25,8 +26,7 @@ def shape_of(marker: pytest.Mark | None, defaults: Mapping[str, Any]) -> dict[st
         pytest.fail(f"@pytest.mark.brokers takes named arguments: brokers(n={marker.args[0]!r})", pytrace=False)
     shape: dict[str, Any] = {}
     for given in (defaults, marker.kwargs if marker else {}):
-        if mistake := wrong_name(given):
-            pytest.fail(mistake, pytrace=False)
+        _check_names(given)
         shape |= {"n" if name == "brokers" else name: value for name, value in given.items()}
     try:
         dict(shape.get("settings") or {})
@@ -36,15 +36,23 @@ def shape_of(marker: pytest.Mark | None, defaults: Mapping[str, Any]) -> dict[st
     return shape
 
 
-def wrong_name(arguments: Mapping[str, Any]) -> str:
-    """Return a message if the marker does not take arguments with these names, and otherwise an empty string."""
+def _check_names(arguments: Mapping[str, Any]) -> None:
+    """Fail the test if the marker does not take arguments with these names."""
     # A signature would evaluate the annotations, and so import trio for a suite that uses only `zookeeper`.
     _self, *own = inspect.getargs(Clusters.start.__code__).args
     try:
         check_names(arguments, others=own)
     except ValueError as error:
-        return f"@pytest.mark.brokers {error}"
-    return "@pytest.mark.brokers takes either n or brokers" if arguments.keys() >= {"n", "brokers"} else ""
+        raise pytest.fail.Exception(f"@pytest.mark.brokers {error}", pytrace=False) from None
+    if arguments.keys() >= {"n", "brokers"}:
+        pytest.fail("@pytest.mark.brokers takes either n or brokers", pytrace=False)
+
+
+def accepted_by(item: pytest.Item, defaults: Mapping[str, Any]) -> frozenset[str]:
+    """Return the findings that a test accepts. Fail it if its marker is invalid."""
+    shape = shape_of(item.get_closest_marker("brokers"), defaults)
+    with naming_the_marker(shape):
+        return parse_accepted(shape.get("accept") or (), "test")
 
 
 @contextmanager

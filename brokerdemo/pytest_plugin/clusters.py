@@ -3,7 +3,7 @@
 import itertools
 import os
 import random
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from contextlib import ExitStack, suppress
 from dataclasses import replace
 from functools import partial
@@ -31,6 +31,7 @@ lazy from brokerdemo.testing.harness.control.cluster_arguments import check_name
 lazy from brokerdemo.testing.harness.control.cluster_spec import ClusterSpec, open_cluster
 lazy from brokerdemo.testing.harness.fixtures.synchronous_cluster import Brokers
 lazy from brokerdemo.testing.harness.observation.waiting import run_in_real_time
+lazy from brokerdemo.testing.judge.verdict import parse_accepted
 
 
 class Clusters:
@@ -51,8 +52,6 @@ class Clusters:
         """The marker arguments of `session_brokers`."""
         self.running: list[str] = []
         """The names of the clusters that `--brokers-keep` leaves running."""
-        self.warnings: list[str] = []
-        """The warnings about the markers' settings, such as that some have no effect."""
         self.undone: list[str] = []
         """What the cleanups have deleted or restored on an external cluster."""
 
@@ -76,7 +75,8 @@ class Clusters:
         return self._key(shape) == self._key(self.session_shape)
 
     def _key(self, shape: Mapping[str, Any]) -> str:
-        return repr(sorted(by_precedence(declared=shape, environment=self._choices).items()))
+        described = by_precedence(declared=shape, environment=self._choices)
+        return repr(sorted(item for item in described.items() if item[0] != "accept"))
 
     def _get(self, key: str, shape: Mapping[str, Any]) -> Lifecycle:
         if key not in self._by_shape:
@@ -98,6 +98,7 @@ class Clusters:
         advertise: str | None = None,
         kafka_version: int | None = None,
         like_kafka: bool | None = None,
+        accept: str | Collection[str] = (),
         **more: Any,
     ) -> tuple[Lifecycle, ExitStack]:
         """Start a cluster. The parameters are the arguments of `@pytest.mark.brokers`.
@@ -120,6 +121,8 @@ class Clusters:
                 default) or 4.
             like_kafka: Use the defaults of Apache Kafka 4, also for `session_timeout`, `certificates` and
                 `kafka_version`. By default, `pytest --brokers-like-kafka` decides.
+            accept: The findings that do not fail the test: `"rejected"`, `"no-effect"` or `"outside-chroot"`. Tests
+                that differ only in this argument share their cluster.
             **more: The other options of `brokerdemo up` that describe a cluster, such as `coordination=3`.
 
         Returns:
@@ -159,13 +162,8 @@ class Clusters:
             if like_kafka is None and not has_own_timing:
                 self._with_our_timing.add(name)
             if settings:
-                change = run_in_real_time(brokers.aio.config.set, "cluster", settings)
-                if reasons := {
-                    f"{rejected['key']}={rejected['value']}: {rejected['reason']}" for rejected in change.rejected
-                }:
-                    raise ValueError("\n".join(sorted(reasons)))
-                if change.warning:
-                    self.warnings.append(change.warning)
+                brokers.aio._accepted = parse_accepted(accept, "test") - {"rejected"}
+                run_in_real_time(brokers.aio.config.set, "cluster", settings)
             brokers.steady(leaders=False)  # `up` does not wait for full ISRs
             return Lifecycle(brokers, isolate=isolate, load_per_s=described.load_per_s), stack.pop_all()
 
@@ -228,13 +226,17 @@ class ExternalClusters(Clusters):
         self._warn = partial(summary.warn_now, config)
         self._has_checked_others = False
         self._options = options
+        self._protocol = options.client_settings.get("security.protocol", "PLAINTEXT").upper()
         self._stack = ExitStack()
         self._cluster: ExternalLifecycle | None = None
 
     def get(self, **shape: Any) -> Lifecycle:
-        unapplied = {name: value for name, value in shape.items() if name not in APPLIED_OPTIONS}
+        unapplied = {name: value for name, value in shape.items() if name not in (*APPLIED_OPTIONS, "accept")}
         if needed := {name: value for name, value in unapplied.items() if name not in IGNORED_OPTIONS}:
             pytest.skip(f"this test needs {describe(needed)}, which cannot be applied to an external cluster")
+        for name, part in (("tls", "SSL"), ("sasl", "SASL")):
+            if shape.get(name) and part not in self._protocol:
+                pytest.skip(f"this test needs {name}, and the external cluster is used with {self._protocol}")
         if unapplied:
             self._warn(f"{describe(unapplied)} cannot be applied to an external cluster; tests use it as it is")
         is_dedicated = shape.get("isolate", self._isolate) and not self._options.shared

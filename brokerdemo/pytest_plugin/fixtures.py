@@ -17,18 +17,18 @@ The `Brokers` class is in `brokerdemo.testing.harness.fixtures.synchronous_clust
 
 from collections.abc import Callable, Generator, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
-from functools import cache, partial
+from functools import cache
 from typing import Any, cast
 
 import pytest
 
 from brokerdemo.common.visible_text import visible_lines
 from brokerdemo.pytest_plugin import on_demand, summary
-from brokerdemo.pytest_plugin.brokers_marker import cluster_of, members_of, naming_the_marker, shape_of, wrong_name
+from brokerdemo.pytest_plugin.brokers_marker import accepted_by, cluster_of, members_of, naming_the_marker, shape_of
 from brokerdemo.pytest_plugin.clusters import Clusters, ExternalClusters
 from brokerdemo.pytest_plugin.environment import monkey_patcher, require_sockets, require_trio, stable_home
 from brokerdemo.pytest_plugin.requested_by_name import depends_on, is_of_plugin, may_request
-from brokerdemo.pytest_plugin.session import IN_USE, ZOOKEEPER_IN_USE, external_options, suite_choices
+from brokerdemo.pytest_plugin.session import ACCEPTED, IN_USE, ZOOKEEPER_IN_USE, external_options, suite_choices
 from brokerdemo.testing.harness.zookeeper.fixture import ZooKeeper, zookeeper_ensemble, zookeeper_server
 
 _HEALED: pytest.StashKey[on_demand.Lifecycle] = pytest.StashKey()
@@ -55,6 +55,7 @@ def brokers(
     if uses_session := may_request(request, "session_brokers"):
         request.getfixturevalue("session_brokers")
     cluster = request.node.stash[IN_USE] = cluster_of(shape, _broker_clusters, uses_session=uses_session)
+    cluster.brokers.aio._accepted = request.node.stash[ACCEPTED] = accepted_by(request.node, brokers_arguments)
     if cluster is request.node.stash.get(_HEALED, None):
         yield cluster.brokers
         return
@@ -98,6 +99,7 @@ def session_brokers(
     _broker_clusters.session_shape = shape_of(None, brokers_arguments)
     cluster = cluster_of(_broker_clusters.session_shape, _broker_clusters, uses_session=True)
     cluster.keep()
+    cluster.brokers.aio._accepted = accepted_by(request.node, brokers_arguments)
     request.session.stash[IN_USE] = cluster
     with stable_home():
         yield cluster.brokers
@@ -111,6 +113,7 @@ def _session_brokers_healed(request: pytest.FixtureRequest) -> Iterator[None]:
         return
     clusters = request.getfixturevalue("_broker_clusters")
     request.node.stash[_HEALED] = cluster
+    cluster.brokers.aio._accepted = request.node.stash[ACCEPTED] = accepted_by(request.node, clusters.session_shape)
     if isinstance(clusters, ExternalClusters):  # the test's marker applies to the same cluster
         cluster_of(
             shape_of(request.node.get_closest_marker("brokers"), clusters.session_shape), clusters, uses_session=True
@@ -156,7 +159,6 @@ def _broker_clusters(request: pytest.FixtureRequest) -> Iterator[Clusters]:
     finally:
         summary.add(request.config, *map(summary.kept, clusters.running))
         summary.add(request.config, *(f"external cluster: {action}" for action in clusters.undone))
-        summary.add(request.config, *(f"brokerdemo: {warning}" for warning in clusters.warnings))
         if clusters.has_failed_over_quickly:
             summary.add(request.config, summary.QUICK_FAILOVERS)
         clusters.close()
@@ -190,6 +192,7 @@ def certify(
         return cast("on_demand.Certify", request.getfixturevalue("certify"))
     require_trio()
     require_sockets(unix=True)
+    accepted_by(request.node, {})  # refuses a finding of the service, which belongs in the call
 
     @contextmanager
     def new_cluster(shape: Mapping[str, Any]) -> Iterator[on_demand.Brokers]:
@@ -236,16 +239,18 @@ def zookeeper(request: pytest.FixtureRequest, _zookeeper_server: ZooKeeper) -> I
     `pytest --zookeeper HOSTS`, an existing ensemble is used instead.
     """
     service = _zookeeper_server
+    accepted = request.node.stash[ACCEPTED] = accepted_by(request.node, request.getfixturevalue("brokers_arguments"))
     if not service.external or service.hosts != service.direct_hosts:
         require_sockets(unix=False)  # a suite may allow only the host of its own ensemble
     marker = request.node.get_closest_marker("brokers")
     if not service.external and marker and {"coordination", "observers"} & marker.kwargs.keys():
         service = request.getfixturevalue("_zookeeper_ensembles")(*members_of(shape_of(marker, {})))
-    elif marker and (mistake := wrong_name(marker.kwargs)):
-        summary.warn_now(request.config, mistake)  # perhaps a misspelt `coordination`; the test may not need it
-    with service.for_test(partial(summary.warn_of_test, request.node)) as own:
+    leaks: list[str] = []
+    with service.for_test(leaks.append) as own:
         request.node.stash[ZOOKEEPER_IN_USE] = own
         yield own
+    if leaks and "outside-chroot" not in accepted:
+        summary.fail_teardown(request.config, visible_lines(f"{leaks[0]}\n{on_demand.how_to_accept('outside-chroot')}"))
 
 
 @pytest.fixture(scope="session")
@@ -278,6 +283,7 @@ def _session_zookeeper_healed(request: pytest.FixtureRequest) -> Iterator[None]:
         yield
         return
     request.node.stash[ZOOKEEPER_IN_USE] = service
+    request.node.stash[ACCEPTED] = accepted_by(request.node, request.getfixturevalue("brokers_arguments"))
     service._begin_report()
     yield
     if not monkey_patcher():

@@ -9,7 +9,8 @@ from brokerdemo.common.errors import Code, cause
 from brokerdemo.common.visible_text import visible_lines
 from brokerdemo.pytest_plugin import on_demand, summary
 from brokerdemo.pytest_plugin.requested_by_name import has_cluster
-from brokerdemo.pytest_plugin.session import CRASHES, IN_USE, VARIANT, ZOOKEEPER_IN_USE
+from brokerdemo.pytest_plugin.session import ACCEPTED, CRASHES, IN_USE, VARIANT, ZOOKEEPER_IN_USE
+from brokerdemo.testing.harness.observation import idle_calls
 
 # --- scenarios as tests
 
@@ -23,19 +24,28 @@ def pytest_collect_file(file_path: Path, parent: pytest.Collector) -> pytest.Fil
     return on_demand.ScenarioFile.from_parent(parent, path=file_path) if on_demand.is_scenario_file(file_path) else None
 
 
-# --- tests on an external cluster
+# --- the outcome of a test
 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_setup(item: pytest.Item) -> Generator[None, object, object]:
     """Skip a test whose fixtures need a feature that the external cluster does not support."""
+    idle_calls.take()  # those of a test that has failed anyway
     return (yield from _impossible_is_skipped(item))
 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_call(item: pytest.Item) -> Generator[None, object, object]:
-    """Skip a test that turns out at run time to need a feature that the external cluster does not support."""
-    return (yield from _impossible_is_skipped(item))
+    """Skip a test that needs what the external cluster lacks, and fail one that has done less than it says."""
+    result = yield from _impossible_is_skipped(item)
+    if ACCEPTED in item.stash:
+        findings = [("no-effect", sentence) for sentence in idle_calls.take()]
+        cluster = item.stash.get(IN_USE, None) or item.session.stash.get(IN_USE, None)
+        findings += cluster.unmet() if cluster and cluster.is_in_test else []
+        if failures := [finding for finding in findings if finding[0] not in item.stash[ACCEPTED]]:
+            lines = [*(sentence for _name, sentence in failures), on_demand.how_to_accept(failures[0][0])]
+            pytest.fail(visible_lines("\n".join(lines)) + " in the marker `brokers`", pytrace=False)
+    return result
 
 
 def _impossible_is_skipped(item: pytest.Item) -> Generator[None, object, object]:

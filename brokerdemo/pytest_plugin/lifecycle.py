@@ -3,7 +3,7 @@
 import gc
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 
@@ -13,7 +13,7 @@ from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.common.errors import ClusterError
 from brokerdemo.kafka.client.undo import Journal, Snapshot
 from brokerdemo.testing.harness.clients.watch import WatchStart
-from brokerdemo.testing.harness.control import isolation
+from brokerdemo.testing.harness.control import isolation, unmet
 from brokerdemo.testing.harness.fixtures import failure_report
 from brokerdemo.testing.harness.fixtures.synchronous_cluster import Brokers
 from brokerdemo.testing.harness.fixtures.synchronous_cluster import __tracebackhide__ as __tracebackhide__
@@ -62,6 +62,8 @@ class Lifecycle:
         """Record the topics, groups and settings that `clean_up` will restore."""
         self.failed, self._services_before = False, len(self.brokers.services)
         self._aio.unique_topics.clear()  # keep the topics of session-scoped fixtures
+        self._aio._absent_clients.clear()
+        self._aio._configured_groups.clear()
         self.brokers.refresh()
         if self.isolate:
             now = self._run(isolation.snapshot, self._aio)
@@ -99,6 +101,12 @@ class Lifecycle:
                 self._port_changes = isolation.port_changes(self._aio)
             if was_unchanged:
                 self._change_zxid = self._run(isolation.last_change_zxid, self._aio)
+
+    def unmet(self) -> list[tuple[str, str]]:
+        """Return the name and the sentence of each finding about something that the test has asked for in vain."""
+        with suppress(ClusterError, OSError):  # the cleanup reports what has happened to the supervisor
+            return self._run(unmet.findings, self._aio, self.test_start.seq)
+        return []
 
     def explain(self, test: str, reports: Path, failure: str = "") -> str:
         """Mark the test as failed, and return the `brokers` section of its report.

@@ -12,3 +12,4 @@ lazy from brokerdemo.scenario.discovery import is_scenario_file as is_scenario_f
 lazy from brokerdemo.testing.harness.fixtures.synchronous_cluster import Brokers as Brokers
 lazy from brokerdemo.testing.judge.result import Result as Result
 lazy from brokerdemo.testing.judge.result import qualifications as qualifications
+lazy from brokerdemo.testing.judge.verdict import how_to_accept as how_to_accept

@@ -252,8 +252,8 @@ def scenario(
             By default, `scenario run` takes the switch from the environment or brokerdemo.toml.
         vary: Maps names to lists of values, as `--vary` does. The scenario runs with each combination, and pytest
             collects a test for each.
-        accept: Findings that do not fail the scenario: `"lost"` for acknowledged records that are lost, and `"stuck"`
-            for writes of the load that stay unacknowledged after the cluster is healed.
+        accept: Findings that do not keep the scenario from passing: `"lost"`, `"stuck"`, `"outage"`, `"rejected"`,
+            `"no-effect"`, `"untimed"` or `"low-load"`.
         **cluster: The other options of `brokerdemo up` that describe a cluster, such as `racks` or `observers`.
 
     Returns:
@@ -306,7 +306,7 @@ def scenario(
             needs=tuple(needs),
             external_thresholds=parse_all(external_thresholds or {}, metrics=own),
             replaced_externally=frozenset(external_thresholds or ()),
-            accepted=parse_accepted(accept),
+            accepted=parse_accepted(accept, "scenario"),
             vary=dict(vary or {}),
             has_default_timeout=timeout is None,
         )

@@ -11,7 +11,7 @@ from brokerdemo.scenario.declare import Scenario
 from brokerdemo.scenario.run import Run, Trouble
 from brokerdemo.scenario.thresholds import Threshold
 from brokerdemo.testing.harness.observation.waiting import Event
-from brokerdemo.testing.judge.verdict import Evidence, Verdict
+from brokerdemo.testing.judge.verdict import ACCEPTABLE, Evidence, Verdict, how_to_accept
 
 
 class Seen(NamedTuple):
@@ -21,8 +21,8 @@ class Seen(NamedTuple):
     """From the call of the scenario's function until the cluster was healed."""
     final_check: RecordsChecked | None
     """The prober's check after the healing, if there is a load."""
-    not_triggered: str
-    """Why the run's faults have tested nothing, or an empty string."""
+    doubts: Sequence[tuple[str, str]]
+    """The name and the sentence of each reason why the run has tested less than it says."""
     not_compared: str
     """Why a loss would not have been noticed, or an empty string."""
 
@@ -42,20 +42,25 @@ def judge(run: Run, scenario: Scenario, seen: Seen) -> None:
     losses = [say(of_users)] if ranges else []
     losses += [f"the load has lost {plural(of_load, 'acknowledged record')}"] if of_load else []
     sentences = {"lost": "; ".join(losses), "stuck": "writes of the load still wait, although the cluster is healed"}
+    doubts = [with_advice(name, sentence) for name, sentence in seen.doubts if name not in scenario.accepted]
     evidence = Evidence(
-        is_triggered=not seen.not_triggered,
+        is_triggered=not doubts,
         is_finished=seen.final_check is None or seen.final_check["waiting_ms"] is None,
         is_compared=not seen.not_compared,
         lost=of_users.records + of_load,
-        accepted=scenario.accepted,
+        accepted=scenario.accepted.intersection(ACCEPTABLE),
     )
     run.accepted = {finding: sentences[finding] for finding in evidence.accepted_findings}
+    run.accepted |= {name: sentence for name, sentence in seen.doubts if name in scenario.accepted}
     if run.trouble is None and evidence.verdict is Verdict.FAILED:
         finding = evidence.failures[0]
-        advice = f'if that is expected, declare accept="{finding}" or pass --accept {finding}'
-        run.trouble = Trouble("finding", "story", f"{sentences[finding]}\n{advice}")
+        run.trouble = Trouble("finding", "story", with_advice(finding, sentences[finding]))
     elif run.trouble is None and evidence.verdict is Verdict.NOT_JUDGED:
-        run.trouble = Trouble("not_judged", "story", seen.not_triggered or seen.not_compared)
+        run.trouble = Trouble("not_judged", "story", seen.not_compared or doubts[0])
+
+
+def with_advice(finding: str, sentence: str) -> str:
+    return f"{sentence}\n{how_to_accept(finding)} or pass --accept {finding}"
 
 
 def _decides_about_losses(threshold: Threshold) -> bool:

@@ -1,40 +1,24 @@
-"""Finds the outages that last longer than a time threshold which a scenario has passed.
+"""Applies a scenario's limit on outages to those that its metrics have missed.
 
 A metric covers only the faults that the scenario waits for, or only the prober's topic. The outages here come from the
 cluster's model, so they cover every partition for as long as the scenario's function runs.
 """
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import Final, NamedTuple
+from collections.abc import Iterable, Sequence
+from typing import Final
 
-from brokerdemo.common.durations import NS_PER_MS, readable_ms
+from brokerdemo.common.durations import NS_PER_MS
 from brokerdemo.common.events import JSON
 from brokerdemo.observe.model.cluster_model import ClusterModel
 from brokerdemo.observe.model.outages import Cause
 from brokerdemo.observe.model.state import State
 from brokerdemo.observe.statements.types import OutageLasted
 from brokerdemo.observe.statements.wording import say
-from brokerdemo.scenario.thresholds import Threshold
+from brokerdemo.scenario.run import Run, RunOutage
+from brokerdemo.scenario.thresholds import Sample, Threshold, judge
 
-OUTAGES_SHOWN: Final = 3
-_WHOLE_RECOVERY: Final = ("recovery_ms", "writable_ms", "replicated_ms", "first_ack_ms", "unavailable_ms")
-"""The metrics that a reader takes for the length of an outage. The others time one stage, or something else."""
-
-
-class RunOutage(NamedTuple):
-    """The outage of one partition. Its times count from the call of the scenario's function."""
-
-    began_ms: float
-    ended_ms: float
-    partition: str
-    is_over: bool = True
-    """False if the scenario's function returned during the outage, at `ended_ms`."""
-    is_slow: bool = False
-    """True if only the prober shows it, with writes that waited for more than a second. They may have succeeded."""
-
-    @property
-    def length_ms(self) -> float:
-        return self.ended_ms - self.began_ms
+_WHOLE_RECOVERY: Final = ("writable_ms", "unavailable_ms", "replicated_ms", "first_ack_ms", "recovery_ms")
+"""The metrics that a reader takes for the length of an outage, the closest first. The others time something else."""
 
 
 def measure(before: State, events: Iterable[JSON], began_ns: int, ended_ns: int) -> list[RunOutage]:
@@ -58,28 +42,37 @@ def total_ms(outages: Iterable[RunOutage]) -> float:
     return sum(max(outage.ended_ms for outage in group) - group[0].began_ms for group in _overlapping(outages))
 
 
-def warnings(by_run: Mapping[int, Sequence[RunOutage]], passed: Iterable[Threshold]) -> Iterator[str]:
-    """Yield a sentence for each of the longest outages that exceed one of the `passed` thresholds on times."""
-    upper_limits = [threshold for threshold in passed if threshold.is_upper_limit]
-    limits = [threshold for threshold in upper_limits if threshold.metric in _WHOLE_RECOVERY] or upper_limits
-    if not limits:
-        return
-    lowest_ms = min(threshold.limit for threshold in limits)
-    too_long = [
-        (number, max(group, key=lambda outage: outage.length_ms), {outage.partition for outage in group})
-        for number, outages in by_run.items()
-        for group in map(_clearest, _overlapping(outage for outage in outages if outage.length_ms > lowest_ms))
-    ]
-    too_long.sort(key=lambda entry: -entry[1].length_ms)
-    for number, longest, partitions in too_long[:OUTAGES_SHOWN]:
-        too_low = (threshold for threshold in limits if threshold.limit < longest.length_ms)
-        exceeded = max(too_low, key=lambda threshold: threshold.limit)
-        lasted = OutageLasted(tuple(partitions), longest.began_ms, longest.length_ms, longest.is_slow)
-        run = f" in run {number}" if len(by_run) > 1 else ""
-        end = "" if longest.is_over else " until the scenario ended"
-        yield f"{say(lasted)}{run}{end}, although {exceeded.label} passed"
-    if len(too_long) > OUTAGES_SHOWN:
-        yield f"{len(too_long)} outages in all lasted longer than {readable_ms(lowest_ms)}"
+def limits_among(thresholds: Iterable[Threshold]) -> list[Threshold]:
+    """Return the thresholds that limit outages: the upper limits on the first such metric that has any."""
+    limits = [threshold for threshold in thresholds if threshold.is_upper_limit and not threshold.is_ratio]
+    by_metric = ([limit for limit in limits if limit.metric == metric] for metric in _WHOLE_RECOVERY)
+    return next(filter(None, by_metric), [])
+
+
+def why_exceeded(limit: Threshold, runs: Sequence[Run]) -> str:
+    """Return a sentence if a threshold would fail, had the scenario measured every outage. Otherwise return "".
+
+    An outage that is longer than each value of its run counts as a further value, so `min` still judges the best one.
+    """
+    samples: list[Sample] = []
+    missed: list[tuple[OutageLasted, int, bool]] = []
+    for run in runs:
+        samples += run.samples_of(limit.metric, limit.fault_kind)
+        if limit.fault_kind not in ("", run.kind_of("")):
+            continue  # a limit for one kind of fault says nothing about the outages of the others
+        known_ms = max((sample.value for sample in run.samples_of(limit.metric)), default=0)
+        outages = [outage for group in _overlapping(run.outages) for outage in _clearest(group)]
+        for group in _overlapping(outage for outage in outages if outage.length_ms > known_ms):
+            longest = max(group, key=lambda outage: outage.length_ms)
+            partitions = tuple({outage.partition for outage in group})
+            lasted = OutageLasted(partitions, longest.began_ms, longest.length_ms, longest.is_slow)
+            missed.append((lasted, run.number, longest.is_over))
+            samples.append(Sample(longest.length_ms))
+    if not missed or judge(limit, samples, "ms").passed:
+        return ""
+    lasted, number, is_over = max(missed, key=lambda entry: entry[0].ms)
+    where = f" in run {number}" if len(runs) > 1 else ""
+    return f"{say(lasted)}{where}{'' if is_over else ' until the run ended'}, which exceeds {limit.label}"
 
 
 def _clearest(outages: list[RunOutage]) -> list[RunOutage]:

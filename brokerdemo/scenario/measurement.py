@@ -19,11 +19,12 @@ from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.observe.model.cluster_model import ClusterModel
 from brokerdemo.observe.model.outages import Outages
 from brokerdemo.observe.model.reassignment import reassignments_of
-from brokerdemo.scenario import balance, findings, hidden_outages, run_warnings
+from brokerdemo.scenario import balance, doubts, findings, hidden_outages
 from brokerdemo.scenario.declare import Scenario
 from brokerdemo.scenario.run import Run, Trouble
 from brokerdemo.scenario.scenario_cluster import LAST_CHECK_WITHIN_MS, ScenarioCluster
 from brokerdemo.testing.harness.clients.watch import WatchStart
+from brokerdemo.testing.harness.control import unmet
 from brokerdemo.testing.harness.observation.view import Restarted, View
 from brokerdemo.testing.harness.observation.waiting import Event, NotInTime
 
@@ -80,7 +81,6 @@ class Measurement:
     async def _measure(self) -> None:
         run, cluster, ended_ns = self._run, self._cluster, time.monotonic_ns()
         story = await cluster.events(since=self._since)
-        heals_ns = list(cluster._heals_ns)  # a copy, without our own healing below
         injected = [event["fault"] for event in story if event["event"] == "fault_injected"]
         # Take the moments before the cluster is healed. Otherwise our own repairs would count as the recovery.
         unhealed = {fault: await cluster.timeline(fault) for fault in dict.fromkeys([*injected, *cluster.awaited])}
@@ -106,23 +106,18 @@ class Measurement:
             self._note({"balanced_ms": balancing.ms(story)}, "")
         for fault in dict.fromkeys(injected):
             run.add_fault(await cluster.timeline(fault))
-        if any(self._scenario.kind_of(threshold.metric) == "ms" for threshold in self._scenario.thresholds):
+        if hidden_outages.limits_among(self._scenario.thresholds):
             run.outages = hidden_outages.measure(cluster._past.state, events, self._since_ns, ended_ns)
         if self._needs_share:
             self._note_writable_share(events)
         healed = [fault for fault in run.faults if unhealed[fault["fault"]]["healed_ms"] is not None]
-        if run.trouble is None:
-            run.warnings += run_warnings.of_faults(list(unhealed.values()), cluster.awaited, self._scenario.thresholds)
-            run.warnings += run_warnings.of_short_faults(healed, story)
-            run.warnings += run_warnings.of_moves(
-                self._scenario, run.faults, story, heals_ns, cluster._replicated_calls_ns
-            )
-        seen = findings.Seen(
-            events=own_events,
-            final_check=self._final_check,
-            not_triggered=run_warnings.why_not_triggered(run.faults, healed, story),
-            not_compared=await self._why_not_compared(story),
-        )
+        found = [
+            *await unmet.findings(cluster, self._since),
+            *doubts.of_short_faults(healed, story),
+            *doubts.of_untimed_faults(list(unhealed.values()), cluster.awaited, self._scenario.thresholds),
+            *doubts.of_load(story),
+        ]
+        seen = findings.Seen(own_events, self._final_check, found, await self._why_not_compared(story))
         findings.judge(run, self._scenario, seen)
 
     async def _note_recoveries(self) -> None:
@@ -155,7 +150,7 @@ class Measurement:
             return f"{plural(unreadable, 'acknowledged record')} cannot be read, although the cluster is healed"
         if self._cluster.watches and not (await WatchStart.now(self._cluster)).request_logs:
             return '`watch` saw nothing, because the brokers log no requests; add needs=["watch"]'
-        return "" if self._has_load_at_start else run_warnings.why_load_is_late(story, self._scenario.thresholds)
+        return "" if self._has_load_at_start else doubts.why_load_is_late(story, self._scenario.thresholds)
 
     def _note_writable_share(self, events: Sequence[Event]) -> None:
         past = self._cluster._past
@@ -215,7 +210,6 @@ class Measurement:
         run = self._run
         if check["waiting_ms"] is not None:
             run.note("unavailable_ms", f"still waiting, more than {check['waiting_ms']:.0f} ms", "")
-            run.warnings.append("some writes of the load were never acknowledged")
         known = [sample.value for sample in run.samples.get("unavailable_ms", ())]
         if check["unavailable_ms"] > max(known, default=-AT_ANOTHER_TIME_MS) + AT_ANOTHER_TIME_MS:
             run.note("unavailable_ms", check["unavailable_ms"], "")

@@ -19,7 +19,6 @@ from types import CoroutineType
 
 from brokerdemo.common.signatures import signature_of
 from brokerdemo.faults.kinds import KINDS
-from brokerdemo.testing.harness.observation.unentered import UnenteredFaultWarning
 lazy from brokerdemo.testing.harness.control.cluster import Cluster
 
 _ADVICE = {
@@ -76,7 +75,7 @@ def advice_for(error: BaseException) -> str:
 
 @contextmanager
 def noting_idle_calls(sentences: list[str]) -> Iterator[None]:
-    """Append a sentence to `sentences` for each call in the block that lacks its `await` or its `async with`."""
+    """Append a sentence to `sentences` for each call in the block that lacks its `await`."""
     depth = sys.get_coroutine_origin_tracking_depth()
     sys.set_coroutine_origin_tracking_depth(1)
     try:
@@ -91,7 +90,5 @@ def noting_idle_calls(sentences: list[str]) -> Iterator[None]:
             if isinstance(coroutine, CoroutineType) and coroutine.cr_origin:
                 file, line, _function = coroutine.cr_origin[0]
                 sentences.append(f"{os.path.basename(file)}:{line} calls `{coroutine.__name__}` without `await`")
-            elif warning.category is UnenteredFaultWarning:
-                sentences.append(f"{os.path.basename(warning.filename)}:{warning.lineno} {warning.message}")
             else:
                 warnings.showwarning(warning.message, warning.category, warning.filename, warning.lineno)

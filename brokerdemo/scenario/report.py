@@ -1,9 +1,6 @@
 """What the terminal shows of a result: its thresholds, its metrics, what has gone wrong, and its verdict."""
 
-import json
-import statistics
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from contextlib import suppress
 from typing import Any, Final
 
 from brokerdemo.cluster.external import drill_report
@@ -312,18 +309,6 @@ def _conditions(result: Result) -> list[str]:
     return [f"{conditions(result.environment)}, {load}"]
 
 
-def _limited_load(result: Result) -> list[str]:
-    """Return a sentence if the prober could not keep its rate."""
-    with suppress(FileNotFoundError), (result.directory / "events.ndjson").open(encoding="utf-8") as file:
-        events = [json.loads(line) for line in file if '"load_limited"' in line]
-        if limited := [event for event in events if event["event"] == "load_limited" and event["skipped"]]:
-            reached = statistics.median(event["reached_per_s"] for event in limited)
-            return [
-                f"  the load fell to about {reached:.0f} writes/s; {sum(it['skipped'] for it in limited)} were skipped"
-            ]
-    return []
-
-
 def changes(result: Result) -> list[str]:
     """Return the lines of a table that compares each metric's median with that of the previous drill."""
     if result.could_not_run:
@@ -340,7 +325,6 @@ def changes(result: Result) -> list[str]:
 
 def _problems(result: Result, paint: Paint) -> list[str]:
     return [
-        *(paint(line, "warn") for line in _limited_load(result)),
         *_troubles(result, paint),
         *not_applied(result),
         *drill_report.lines(result.drills()),

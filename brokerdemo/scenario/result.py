@@ -19,8 +19,8 @@ from brokerdemo.cluster.external.drill_report import DrillReport
 from brokerdemo.cluster.replies import Status
 from brokerdemo.common.errors import Code
 from brokerdemo.common.plurals import plural, some
-from brokerdemo.observe.metrics import BUILT_IN, NOT_CHECKED, OF_AWAITED_FAULTS
-from brokerdemo.scenario import comparison, hidden_outages
+from brokerdemo.observe.metrics import BUILT_IN, OF_AWAITED_FAULTS
+from brokerdemo.scenario import comparison, findings, hidden_outages
 from brokerdemo.scenario.declare import Scenario
 from brokerdemo.scenario.run import INTERRUPTED, Kind, Run, Trouble
 from brokerdemo.scenario.thresholds import NoValue, Sample, Threshold, ThresholdVerdict, judge, shown, summary, unit_of
@@ -158,35 +158,20 @@ class Result:
             needs_total = bool(losses) and has_not_failed and not self.checkout
         if needs_total:
             sentences["lost"] = f"{plural(sum(losses), 'acknowledged record')} lost in {plural(len(losses), 'run')}"
+        if "outage" in self.scenario.accepted and (outage := self._long_outage()):
+            sentences["outage"] = outage
         return sentences
 
     def warnings(self) -> list[str]:
-        """Return a sentence for each harm to others, and for each reason why the scenario tests less than it seems to.
-
-        The worst comes first.
-        """
-        passed = [verdict.threshold for verdict in self.verdicts if verdict.passed]
-        limits = [it for it in passed if unit_of(it.aggregation, self.scenario.kind_of(it.metric)) == "ms"]
-        # A limit for one kind of fault says nothing about the outages of the others.
-        limits = [limit for limit in limits if not limit.fault_kind]
-        outages = hidden_outages.warnings({run.number: run.outages for run in self.runs}, limits)
+        """Return a sentence for each side effect of the runs on a cluster that others use. The worst comes first."""
         harm = [sentence for run in self.runs for sentence in run.harm]
-        of_runs = [sentence for run in self.runs for sentence in run.warnings]
-        return list(dict.fromkeys([*harm, *self._later_writes(limits), *outages, *of_runs]))
+        return list(dict.fromkeys([*harm, *(sentence for run in self.runs for sentence in run.warnings)]))
 
-    def _later_writes(self, limits: Iterable[Threshold]) -> Iterator[str]:
-        """Yield a sentence for each threshold on `recovery_ms` that is met although clients could not write."""
-        samples = self.samples_of("writable_ms")
-        missing = [missing for missing in self.missing_of("writable_ms") if missing.why != NOT_CHECKED]
-        if not samples and not missing:
-            return
-        for threshold in limits:
-            if threshold.metric != "recovery_ms" or not threshold.is_upper_limit:
-                continue
-            same = judge(threshold, samples, "ms", missing)
-            if not same.passed:
-                why = missing[0].why if missing else self.value_of(same)
-                yield f"clients could write only later: writable_ms {threshold.expr} would fail ({why})"
+    def _long_outage(self) -> str:
+        """Return a sentence if a threshold has passed only because its metric has missed an outage, or else ""."""
+        passed = [verdict.threshold for verdict in self.verdicts if verdict.passed]
+        limits = [limit for limit in hidden_outages.limits_among(self.scenario.thresholds) if limit in passed]
+        return next(filter(None, (hidden_outages.why_exceeded(limit, self.measured_runs) for limit in limits)), "")
 
     def note_unmeasured(self, run: Run) -> None:
         """Give a run that has ended a reason for each value that it lacks, so that it cannot drop out of a verdict."""
@@ -214,6 +199,8 @@ class Result:
         yield from (run.trouble for run in self.runs if run.trouble and not (self.checkout and run.is_complete))
         if failed := [verdict for verdict in self.verdicts if verdict.has_failed]:
             yield Trouble("threshold", "thresholds", self._reasons(failed))
+        if "outage" not in self.scenario.accepted and (outage := self._long_outage()):
+            yield Trouble("finding", "story", findings.with_advice("outage", outage))
         if undecided := [verdict for verdict in self.verdicts if not verdict.is_judged]:
             pairs, reasons = self.pairs, self._reasons(undecided)
             lacks_pairs = bool(pairs) and any(map(self.needs_more_pairs, undecided))

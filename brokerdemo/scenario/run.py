@@ -4,7 +4,7 @@ import traceback
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
-from typing import Any, Final, Literal, Self
+from typing import Any, Final, Literal, NamedTuple, Self
 
 from brokerdemo.cluster.external.drill_report import DrillReport
 from brokerdemo.common.errors import ClusterError
@@ -14,7 +14,6 @@ from brokerdemo.observe.metrics import Value
 from brokerdemo.scenario import mistakes
 from brokerdemo.scenario.assertions import Operands
 from brokerdemo.scenario.failover_stages import Stages, stages_of
-from brokerdemo.scenario.hidden_outages import RunOutage
 from brokerdemo.scenario.thresholds import NoValue, Sample
 from coordination import exception_groups
 
@@ -61,6 +60,22 @@ class Trouble:
 INTERRUPTED: Final = Trouble("could_not_run", "story", "interrupted")
 
 
+class RunOutage(NamedTuple):
+    """The outage of one partition. Its times count from the call of the scenario's function."""
+
+    began_ms: float
+    ended_ms: float
+    partition: str
+    is_over: bool = True
+    """False if the healing began during the outage, at `ended_ms`."""
+    is_slow: bool = False
+    """True if only the prober shows it, with writes that waited for more than a second. They may have succeeded."""
+
+    @property
+    def length_ms(self) -> float:
+        return self.ended_ms - self.began_ms
+
+
 @dataclass(slots=True)
 class Run:
     """One call of the scenario's function, and the healing after it."""
@@ -82,7 +97,7 @@ class Run:
     accepted: dict[str, str] = field(default_factory=dict)
     """A sentence for each finding that has occurred, and that the user has accepted."""
     warnings: list[str] = field(default_factory=list)
-    """A sentence for each reason why the run has tested less than it seems to."""
+    """A sentence for each side effect on a running or external cluster. None of them concerns the verdict."""
     harm: list[str] = field(default_factory=list)
     """Those of the warnings that are about other people's topics on an external cluster, the worst first."""
     outages: list[RunOutage] = field(default_factory=list)

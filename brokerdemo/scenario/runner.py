@@ -17,7 +17,7 @@ import os
 import random
 import sys
 import time
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from functools import partial
@@ -26,15 +26,14 @@ from typing import Any, NamedTuple
 
 import trio
 
-from brokerdemo.broker.settings.assignments import as_texts
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.external.commands import ExternalOptions
 from brokerdemo.common.durations import NS_PER_S, parse_ms
-from brokerdemo.common.errors import ClusterError, Code, is_interruption
+from brokerdemo.common.errors import ClusterError, is_interruption
 from brokerdemo.common.syntax_trees import is_method_call, nodes_of
 from brokerdemo.kafka.client.undo import Journal
 from brokerdemo.observe.metrics import BUILT_IN
-from brokerdemo.scenario import earlier_records, external_run, mistakes
+from brokerdemo.scenario import earlier_records, external_run, hidden_outages, mistakes
 from brokerdemo.scenario.declare import SCRUB, Scenario, without_scrub
 from brokerdemo.scenario.measurement import Measurement
 from brokerdemo.scenario.result import Result, environment_of, environment_of_running
@@ -45,9 +44,10 @@ from brokerdemo.scenario.thresholds import ThresholdError, parse_all
 from brokerdemo.testing.harness.control.cluster import Cluster
 from brokerdemo.testing.harness.control.cluster_spec import ClusterSpec, open_cluster
 from brokerdemo.testing.harness.fixtures.evidence_folder import keep_logs
+from brokerdemo.testing.harness.observation import idle_calls
 from brokerdemo.testing.harness.observation.observer import WITHIN
 from brokerdemo.testing.harness.observation.view import View
-from brokerdemo.testing.harness.observation.waiting import Event
+from brokerdemo.testing.harness.observation.waiting import Event, NotInTime
 
 STEADY_WITHIN = WITHIN
 CLEAN_UP_WITHIN_S = 30.0
@@ -219,7 +219,7 @@ class Runner:
         """Call the scenario's function once, and measure the run. A soak passes a `course`, to have it filled."""
         scenario = self.result.scenario
         try:
-            await _prepare(scenario, run, cluster)
+            await _prepare(scenario, cluster)
             if SCRUB in scenario.needs and cluster.like_kafka:
                 raise without_scrub(scenario.name)
             measurement = Measurement(run, scenario, cluster, await cluster.now(), is_soak=course is not None)
@@ -235,6 +235,8 @@ class Runner:
         try:
             async with cluster._until_aborted():
                 run.trouble = await _call(scenario, cluster, _timeout_ms(scenario, cluster))
+                if run.trouble is None:
+                    await _outlast_limits(scenario, cluster)
         except ClusterError as error:
             aborted = Trouble("could_not_run", "story", str(error))
         finally:
@@ -291,15 +293,17 @@ def _record(scenario: Scenario, run: Run, metric: str, value: float | None, faul
         run.note(metric, value if type(value) is int else float(value), fault)  # such as True, or a number of numpy
 
 
-async def _prepare(scenario: Scenario, run: Run, cluster: ScenarioCluster) -> None:
+async def _prepare(scenario: Scenario, cluster: ScenarioCluster) -> None:
     """Bring the cluster to the steady state, with the scenario's load and settings."""
     await cluster._until(View.not_steady, STEADY_WITHIN, "replicas")  # the cleanup would start a broker that is down
     await cluster.steady(within=STEADY_WITHIN, leaders=False)
     stops_load = "load" in scenario.variant and "load" not in scenario.arguments and cluster.view.status.get("prober")
     if (scenario.load_per_s or stops_load) and cluster._last_load != (scenario.load_per_s, None):
         await cluster.load(f"{scenario.load_per_s}/s")
-    if warning := await _apply_settings(cluster, scenario.settings):
-        run.warnings.append(warning)
+    if scenario.settings:
+        cluster._accepted = scenario.accepted - {"rejected"}
+        await cluster.configure("cluster", scenario.settings)
+    cluster._accepted = scenario.accepted
 
 
 def _timeout_ms(scenario: Scenario, cluster: ScenarioCluster) -> float:
@@ -310,21 +314,6 @@ def _timeout_ms(scenario: Scenario, cluster: ScenarioCluster) -> float:
 
 def _shielded() -> trio.CancelScope:
     return trio.CancelScope(shield=True, deadline=trio.current_time() + CLEAN_UP_WITHIN_S)
-
-
-async def _apply_settings(cluster: Cluster, settings: Mapping[str, str]) -> str:
-    """Apply the settings that a scenario declares, and return a warning or "". Raise ClusterError for invalid ones."""
-    if not settings:
-        return ""
-    of_others = (await cluster.config.get()).keys() - as_texts(settings)  # a running cluster may have invalid ones
-    change = await cluster.config.set("cluster", settings)
-    own = [entry for entry in change.rejected if entry["key"] not in of_others]
-    reasons = {f"{entry['key']}={entry['value']}": entry["reason"] for entry in own}
-    if reasons:
-        what = f"the brokers reject the setting{'s' if len(reasons) > 1 else ''} {', '.join(reasons)}"
-        why = "; ".join(reasons.values())
-        raise ClusterError(Code.SCENARIO_BROKEN, what, why, "correct `settings` in @scenario(...)")
-    return change.warning
 
 
 async def _restoring(run: Run, work: Callable[[ScenarioCluster], Awaitable[object]], cluster: ScenarioCluster) -> None:
@@ -363,13 +352,24 @@ async def _load_of(cluster: Cluster) -> _Load:
 
 async def _call(scenario: Scenario, cluster: Cluster, timeout_ms: float) -> Trouble | None:
     """Call the scenario's function, and return why it has failed, if it has."""
-    idle_calls: list[str] = []
-    with mistakes.noting_idle_calls(idle_calls):
+    sentences: list[str] = []
+    idle_calls.take()
+    with mistakes.noting_idle_calls(sentences):
         trouble = await _trouble_of_call(scenario, cluster, timeout_ms)
-    if not idle_calls:
+    if "no-effect" not in scenario.accepted:
+        sentences += idle_calls.take()
+    if not sentences:
         return trouble
-    mistake = "; ".join(dict.fromkeys(idle_calls))
+    mistake = "; ".join(dict.fromkeys(sentences))
     return Trouble("could_not_run", "story", f"{mistake}; then {trouble.message}" if trouble else mistake)
+
+
+async def _outlast_limits(scenario: Scenario, cluster: Cluster) -> None:
+    """Wait until an outage that the function has left behind ends, or is too long. The healing would cut it short."""
+    limits_ms = [threshold.limit for threshold in hidden_outages.limits_among(scenario.thresholds)]
+    if limits_ms and "outage" not in scenario.accepted:
+        with suppress(NotInTime):
+            await cluster._until(partial(View.not_writable, internal=True), f"{max(0, *map(math.ceil, limits_ms))}ms")
 
 
 async def _trouble_of_call(scenario: Scenario, cluster: Cluster, timeout_ms: float) -> Trouble | None:

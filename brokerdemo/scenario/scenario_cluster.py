@@ -69,7 +69,7 @@ class Past(NamedTuple):
 
 
 class ScenarioCluster(Cluster):
-    """A `Cluster` that records the loads it has stopped, and when it was healed."""
+    """A `Cluster` that records the loads it has stopped, and its restarts."""
 
     def __init__(self, client: AsyncControlClient, **options: Any) -> None:
         super().__init__(client, **options)
@@ -77,12 +77,9 @@ class ScenarioCluster(Cluster):
         self._stopped_loads: list[StoppedLoad] = []
         self._lost_before_deletion = 0
         """The records of stopped loads that were already missing when the scenario deleted their topic."""
-        self._heals_ns: list[int] = []
         self._restarts: list[Restarted] = []
         self._disturbed_ns: int | None = None
         self._balancings: list[balance.Balancing] = []
-        self._replicated_calls_ns: dict[str, int] = {}
-        """When each fault was first passed to `replicated`."""
         self._protected_topics: Sequence[str] = ()
         """The topics of a running cluster whose records the scenario must not destroy."""
         self._past = Past(State())
@@ -109,10 +106,6 @@ class ScenarioCluster(Cluster):
             self._balancings.append(balance.Balancing(self._disturbed_ns, time.monotonic_ns(), self.view))
             self._disturbed_ns = None
 
-    async def heal(self, *, within: str = LONGER) -> None:
-        self._heals_ns.append(time.monotonic_ns())
-        await super().heal(within=within)
-
     async def restart(
         self,
         target: int | str,
@@ -130,7 +123,6 @@ class ScenarioCluster(Cluster):
         return restarted
 
     async def replicated(self, fault: Fault, *, within: str = LONGER) -> Recovery:
-        self._replicated_calls_ns.setdefault(fault.id, time.monotonic_ns())
         if self._lacks("replica_moves") and fault.target not in (await self.refresh()).live:
             notices.say(f"waiting for broker {fault.target} to return: Apache Kafka does not move replicas by itself")
         return await super().replicated(fault, within=within)

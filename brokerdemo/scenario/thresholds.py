@@ -192,6 +192,7 @@ def parse_all(
     """
     thresholds: list[Threshold] = []
     for metric, written in declared.items():
+        kind_of(metric.partition("{")[0], metrics)  # a misspelt name is refused even without a limit
         expressions = [str(written)] if isinstance(written, (str, int, float)) else list(written)
         thresholds += [parse_threshold(metric, expr) for expr in expressions]
     thresholds += [parse_flag(text) for text in extra]

@@ -25,7 +25,6 @@ MISSING = "(undocumented)"
 
 INTERNAL = {
     "Cluster": "awaited unique_topics watches",
-    "ConfigChange": "warn_if_rejected",
     "ClusterError": "from_json to_json",
     "Scenario": (
         "arguments cluster_prefix cluster_text has_default_timeout kind_of replaced_externally spec topic_flags"

@@ -12,6 +12,7 @@ from kafka.admin import ConfigResource, KafkaAdminClient
 from kafka.errors import NoError
 from kafka.structs import OffsetAndMetadata
 
+from brokerdemo.common.errors import ClusterError
 from brokerdemo.kafka import errors as our_errors
 from brokerdemo.kafka.client.admin import connected
 from brokerdemo.kafka.client.client_config import parse_bootstrap
@@ -157,7 +158,7 @@ def test_settings_of_one_group(brokers: Brokers, admin: Admin) -> None:
         admin.alter(kind, group, consumer_session_timeout_ms=None)
     with pytest.raises(KafkaException, match="share groups are not supported"):
         admin.alter(kind, group, share_auto_offset_reset="earliest")
-    with pytest.warns(match="must be below"):
+    with pytest.raises(ClusterError, match="must be below"):
         brokers.configure("cluster", {"group.consumer.heartbeat.interval.ms": "10000"})
     assert admin.settings(kind, "other")["consumer.heartbeat.interval.ms"].value == "1000"
 

@@ -7,6 +7,7 @@ from confluent_kafka import Consumer, KafkaException, Producer
 from confluent_kafka.admin import AdminClient, ConfigResource, NewTopic
 from kafka import KafkaConsumer, TopicPartition
 
+from brokerdemo.common.errors import ClusterError
 from brokerdemo.scenario import Brokers
 
 from .client_process import PATIENCE_S
@@ -23,17 +24,7 @@ EMBEDDED = {
     "num.network.threads": 2,
     "delete.topic.enable": True,
 }
-pytestmark = pytest.mark.brokers(n=2, session_timeout="8s", settings=EMBEDDED)
-
-
-@pytest.fixture(scope="module", autouse=True)
-def _expect_a_warning(_broker_clusters):
-    """Check the warning about the settings without an effect, and keep it out of this suite's summary."""
-    earlier = len(_broker_clusters.warnings)
-    yield
-    (warning,) = set(_broker_clusters.warnings[earlier:])
-    assert warning.startswith("these settings have no effect here: num.network.threads;")
-    del _broker_clusters.warnings[earlier:]
+pytestmark = pytest.mark.brokers(n=2, session_timeout="8s", settings=EMBEDDED, accept="no-effect")  # the node id
 
 
 def test_settings_of_an_embedded_kafka_take_effect(brokers: Brokers, run_command) -> None:
@@ -68,9 +59,11 @@ def test_a_running_cluster_takes_the_variables_of_a_container(brokers: Brokers, 
 
 
 def test_no_event_has_the_value_of_a_secret(brokers: Brokers) -> None:
-    with pytest.warns(match=r"ssl.key.password=\*\*\*"):
+    with pytest.raises(ClusterError, match=r"ssl.key.password") as refused:
         brokers.configure("cluster", {"ssl.key.password": "hunter2"})
-    assert "hunter2" not in str(brokers.events())
+    brokers.aio._accepted = frozenset({"rejected"})
+    assert brokers.configure("cluster", {"ssl.key.password": "hunter2"}).rejected
+    assert "hunter2" not in f"{refused.value} {brokers.events()}"
 
 
 def test_a_consumer_sees_the_protocols_and_assignors_of_the_cluster(brokers: Brokers) -> None:

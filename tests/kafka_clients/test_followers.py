@@ -89,6 +89,7 @@ def test_the_error_of_a_request_fault_is_true_of_the_whole_partition(brokers, nt
     assert (brokers.leader(topic, 0) != leader) is (error == "FENCED_LEADER_EPOCH")
 
 
+@pytest.mark.brokers(**pytestmark.kwargs, accept="rejected")
 def test_a_share_consumer_is_rejected_and_reported(brokers, topic):
     settings = {"bootstrap.servers": brokers.bootstrap, "group.id": "workers", "client.id": "shop", "log_level": 0}
     start = brokers._run(lambda: WatchStart.now(brokers.aio))

@@ -74,7 +74,9 @@ def test_writable_ms_is_the_wait_of_a_client(brokers, kind, role, min_isr):
 SETTINGS = """
 from brokerdemo.scenario import scenario
 
-@scenario(settings={"reassign.delay.ms": "60000", "log.retention.ms": "86400000", "a.plugin.setting": "1"})
+@scenario(
+    settings={"reassign.delay.ms": "60000", "log.retention.ms": "86400000", "a.plugin.setting": "1"}, accept="no-effect"
+)
 async def settings(cluster):
     await cluster.configure("topic:payments", {"retention.ms": "7200000", "segment.ms": "7200000"})
     await cluster.configure("broker:2", {"log.retention.ms": "172800000"})

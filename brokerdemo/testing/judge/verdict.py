@@ -43,19 +43,30 @@ ACCEPTABLE: Final = ("lost", "at-risk", "crashed", "stuck")
 """The findings that a user can accept by name. The other failures break a promise that the user has made."""
 assert {rule.verdict for rule in RULES if rule.symptom in ACCEPTABLE} == {Verdict.FAILED}
 
+VOCABULARY: Final = frozendict(
+    service=ACCEPTABLE,
+    test=("rejected", "no-effect", "outside-chroot"),
+    scenario=("lost", "stuck", "outage", "rejected", "no-effect", "untimed", "low-load"),
+)
+"""The names that can be accepted for a service under test, in the marker `brokers`, and in a scenario."""
 
-def parse_accepted(texts: str | Iterable[str]) -> frozenset[str]:
+
+def parse_accepted(texts: str | Iterable[str], of: str = "service") -> frozenset[str]:
     """Return the findings that `--accept` or `accept=` names. A text may list several, separated by commas.
 
     Raises:
-        ClusterError: With `Code.USAGE`, if a name is not in `ACCEPTABLE`.
+        ClusterError: With `Code.USAGE`, if a name is not in that row of `VOCABULARY`.
     """
     items = [texts] if isinstance(texts, str) else texts
     names = frozenset(name.strip() for text in items if text for name in str(text).split(","))
-    if unknown := sorted(names.difference(ACCEPTABLE)):
-        do = f"accept one of {', '.join(ACCEPTABLE)}"
+    if unknown := sorted(names.difference(VOCABULARY[of])):
+        do = f"accept one of {', '.join(VOCABULARY[of])}"
         raise ClusterError(Code.USAGE, f"there is no finding {unknown[0]!r} to accept", "", do)
     return names
+
+
+def how_to_accept(finding: str) -> str:
+    return f'if that is intended, declare accept="{finding}"'
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

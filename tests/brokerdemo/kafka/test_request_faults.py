@@ -10,7 +10,6 @@ from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.request_faults import LEGAL_ERRORS, Point, RequestFacts, Rule, unmet_condition
 from brokerdemo.kafka.server_connection import Request
 from brokerdemo.testing.harness.control.selected_request import SelectedRequest
-from brokerdemo.testing.harness.observation.unentered import UnenteredFaultWarning
 from tests.brokerdemo.kafka.example_messages import error_codes, example
 
 POINTS = [
@@ -39,8 +38,7 @@ def test_the_text_and_the_line_for_a_test_name_the_same_point(text):
     point = Point.parse(text)
     assert str(point) == text
     expression = point.as_python().removeprefix("with ").removesuffix(":")
-    with pytest.warns(UnenteredFaultWarning):
-        rule = eval(expression, {"brokers": Selector(), "process": 4711}).rule
+    rule = eval(expression, {"brokers": Selector(), "process": 4711}).rule
     assert rule.point == point
 
 

@@ -6,7 +6,6 @@ import socket
 import struct
 import subprocess
 import sys
-import warnings
 from dataclasses import replace
 
 import pytest
@@ -58,7 +57,7 @@ def test_a_wrongly_staged_incident_says_what_to_write(brokers):
         write(Producer({"bootstrap.servers": brokers.bootstrap}))
     with pytest.raises(ValueError, match="not its number"):
         brokers.on("CreateTopics").error(41)
-    with pytest.warns(UserWarning, match="racks="):
+    with pytest.raises(ClusterError, match="racks="):
         brokers.configure("cluster", {"broker.rack": "a"})
 
 
@@ -89,7 +88,7 @@ def test_one_client_is_cut_off(brokers):
 
     shop, mailer, offsets = connect("shop"), connect("mailer"), []
     assert write(shop) == [0]
-    with warnings.catch_warnings(action="error"), brokers.cut("client:shop") as fault:
+    with brokers.cut("client:shop") as fault:
         shop.produce("orders", b"late", on_delivery=lambda error, record: offsets.append(error or record.offset()))
         with pytest.raises(KafkaException):
             connect("shop").list_topics(timeout=0.3)  # a new connection
@@ -97,11 +96,6 @@ def test_one_client_is_cut_off(brokers):
         assert shop.flush(0) == 1
     assert shop.flush(30) == 0
     assert offsets == [2]
-    with pytest.warns(UserWarning, match="no client with the id 'shpo' is connected; .* 'shop'"):
-        brokers.end(brokers.begin("cut", "client:shpo"))
-    with warnings.catch_warnings(action="error", record=True) as shown:  # a warning must not fail a test
-        brokers.end(brokers.begin("cut", "client:shpo"))
-    assert len(shown) == 1
     with pytest.raises(ClusterError, match="heal takes the ids of faults, and the active ones are: none"):
         brokers.end([replace(fault, id="client:shop")])
     for end in ("client:", "client:prober"):

@@ -24,9 +24,14 @@ def test_shared(brokers):
     act_as_a_colleague(brokers, "refunds", "retention.ms")
 
 
-@pytest.mark.brokers(isolate=True, session_timeout="1s", sasl="me:hunter2")
+@pytest.mark.brokers(isolate=True, session_timeout="1s")
 def test_dedicated(brokers):
     act_as_a_colleague(brokers, "stray", "retention.bytes")
+
+
+@pytest.mark.brokers(sasl="me:hunter2")
+def test_a_login(brokers):
+    pass
 
 
 @pytest.mark.brokers(racks="a,b")
@@ -44,7 +49,7 @@ def test_only_a_dedicated_cluster_loses_the_changes_of_other_clients(brokers, pr
     (project / "pyproject.toml").write_text("[tool.pytest.ini_options]\nbrokers_isolate = false\n")
     (project / "test_shop.py").write_text(TESTS)
     code, out = run(project, *PLAIN, "-rs", "--brokers-dedicated", f"--brokers-bootstrap={brokers.bootstrap}")
-    assert (code, "2 passed, 2 skipped" in out) == (0, True), out
+    assert (code, "2 passed, 3 skipped" in out) == (0, True), out
     assert {topic["name"] for topic in brokers.view().status["topics"]} == {"payments", "refunds"}
     assert [line.partition(": ")[2] for line in out.splitlines() if line.startswith("external cluster: ")] == [
         "deleted the topic demo",
@@ -54,7 +59,8 @@ def test_only_a_dedicated_cluster_loses_the_changes_of_other_clients(brokers, pr
         "restored retention.bytes of topic:payments",
     ]
     assert "has other topics (payments, refunds)" in out
-    assert "session_timeout='1s', sasl=... cannot be applied" in out
+    assert "session_timeout='1s' cannot be applied" in out
+    assert ("this test needs sasl" in out, "hunter2" in out) == (True, False)
     assert "this test needs racks='a,b'" in out
     assert trio.run(brokers.aio.config.get, "topic:payments") == {"retention.ms": "9000000"}
 

@@ -112,6 +112,7 @@ class TestOwnServer:
         session_zookeeper.cut().__enter__()
 
 
+@pytest.mark.brokers(accept="outside-chroot")
 def test_a_secret_outside_the_chroot(zookeeper):
     client = KazooClient(zookeeper.hosts.partition("/")[0])
     client.start()
@@ -132,8 +133,8 @@ def test_the_fixtures_in_a_users_suite(project):
     (project / "pyproject.toml").write_text("")
     (project / "test_it.py").write_text(TESTS)
     _, out = run(project, *PLAIN)
-    assert "1 failed, 5 passed, 2 warnings" in out
-    assert re.findall(r"dropped the chroot .* its znodes: (\S+);", out) == ["/jobs", "/jobs/2"]
+    assert "1 failed, 5 passed, 2 errors" in out
+    assert re.findall(r"\na client has dropped the chroot .* its znodes: (\S+);", out) == ["/jobs", "/jobs/2"]
     section = out.partition("- zookeeper -")[2]
     assert re.search(r"The faults:\n +[\d.]+ s  kill member 1\n", section)
     assert "member 1: dead" in section

@@ -1,4 +1,4 @@
-"""What a run records when its cluster or its prober misbehaves, and which mistakes get a warning.
+"""What a run records when its cluster or its prober misbehaves, and which mistakes leave it not judged.
 
 A scripted supervisor stands in for the cluster.
 """
@@ -11,7 +11,7 @@ import trio
 
 from brokerdemo.cluster import state_dir
 from brokerdemo.common.errors import ClusterError, Code
-from brokerdemo.scenario import run_warnings
+from brokerdemo.scenario import doubts
 from brokerdemo.scenario.declare import scenario
 from brokerdemo.scenario.measurement import Measurement
 from brokerdemo.scenario.run import Run
@@ -52,7 +52,8 @@ class ScriptedSupervisor(Supervisor):
     async def reply(self, verb, on_event=None, **arguments):
         if verb == "events" and on_event:
             for seq, event in enumerate(self.events, 1):
-                on_event({"event": {"seq": seq, "t_ns": 0} | event})
+                if event["event"] in (arguments.get("names") or [event["event"]]):
+                    on_event({"event": {"seq": seq, "t_ns": 0} | event})
         if verb != "check":
             reply = await super().reply(verb, **arguments)
         else:
@@ -195,52 +196,64 @@ async def test_the_healing_does_not_count_as_the_recovery(autojump_clock):
     assert ("writable_ms" in run.samples, "writable_ms" in run.missing) == (False, True)
 
 
-CUT = FAULT | {"kind": "cut", "t_ns": 0, "detected_by": None, "healed_ms": 500, "unavailable_ms": None}
+CUT = FAULT | {"kind": "cut", "t_ns": 0, "detected_by": None, "healed_ms": 50, "unavailable_ms": None}
 
 
 @pytest.mark.parametrize(
-    ("fault", "events", "warnings"),
+    ("fault", "events", "count"),
     [
         (CUT, [], 1),
-        (CUT, [{"event": "isr_changed", "t_ns": 400e6}], 0),
-        (CUT, [{"event": "isr_changed", "t_ns": 600e6}, {"event": "mark", "t_ns": 400e6}], 1),
+        (CUT, [{"event": "isr_changed", "t_ns": 40e6}], 0),
+        (CUT, [{"event": "isr_changed", "t_ns": 60e6}, {"event": "mark", "t_ns": 40e6}], 1),
         (CUT | {"detected_by": "session_timeout"}, [], 0),
-        (CUT | {"unavailable_ms": 480}, [], 0),
+        (CUT | {"healed_ms": 500}, [], 0),
+        (CUT | {"for_ms": 50}, [], 0),
         (CUT | {"unavailable_ms": 480, "healed_ms": 3}, [], 1),
-        (CUT | {"kind": "slow", "delay_ms": 50}, [], 0),
-        (CUT | {"target": "coordination:1"}, [], 0),
+        (CUT | {"kind": "slow", "delay_ms": 20}, [], 0),
         (CUT | {"kind": "kill"}, [], 0),
     ],
 )
-def test_a_fault_without_an_effect_gets_a_warning(fault, events, warnings):
-    assert len(list(run_warnings.of_short_faults([fault], events))) == warnings
+def test_a_fault_that_is_healed_at_once_is_in_doubt_even_beside_others(fault, events, count):
+    assert len(list(doubts.of_short_faults([fault, CUT | {"healed_ms": 500}], events))) == count
 
 
-MOVED = {"event": "replica_moves_finished", "partitions": ["demo/0"], "t_ns": 15}
+FAILOVER = FAULT | {"kind": "kill", "detected_by": "certificate"}
+LIMITED = {"event": "load_limited", "rate_per_s": 9e5, "reached_per_s": 5000, "skipped": 7}
+SHARE_GROUP = {"event": "share_group_rejected", "broker": 1, "client_id": "shop", "group": "workers"}
 
 
+@pytest.mark.parametrize("is_accepted", [False, True])
 @pytest.mark.parametrize(
-    ("metric", "brokers", "events", "heals_ns", "replicated_ns", "warning"),
+    ("name", "events", "report", "thresholds"),
     [
-        ("writable_ms", 4, [], [20], 30, "`heal` ended"),
-        ("replicated_ms", 4, [], [20], None, "`heal` ended"),
-        ("writable_ms", 4, [], [20], None, ""),
-        ("replicated_ms", 4, [], [5, 40], 30, ""),
-        ("replicated_ms", 4, [MOVED], [20], 30, ""),
-        ("replicated_ms", 3, [], [20], 30, ""),  # no broker could take the replicas
+        ("no-effect", [INJECTED], CUT, {}),
+        ("untimed", [INJECTED], FAULT | {"detected_by": "certificate"}, {"detect_ms": "max<500"}),
+        ("low-load", [LIMITED], FAULT, {}),
+        ("rejected", [SHARE_GROUP], FAULT, {}),
     ],
 )
-def test_timing_something_other_than_the_move_gets_a_warning(metric, brokers, events, heals_ns, replicated_ns, warning):
-    declared = scenario(brokers=brokers, thresholds={metric: "max<500"})(story)
-    calls_ns = {FAULT["fault"]: replicated_ns} if replicated_ns else {}
-    found = run_warnings.of_moves(declared, [FAULT | {"kind": "kill", "t_ns": 10}], events, heals_ns, calls_ns)
-    assert [sentence[: len(warning)] for sentence in found] == [warning] * bool(warning)
+async def test_a_doubt_passes_only_if_it_is_accepted(name, events, report, thresholds, is_accepted, autojump_clock):
+    supervisor = ScriptedSupervisor([CHECK], events, timeline=report)
+    run = await measured(supervisor, thresholds=thresholds, accept=name if is_accepted else "outage")
+    assert (run.trouble and run.trouble.kind, list(run.accepted)) == (
+        (None, [name]) if is_accepted else ("not_judged", [])
+    )
+    assert is_accepted or f'accept="{name}"' in run.trouble.message
 
 
 @pytest.mark.parametrize(
-    ("names", "warnings"),
+    ("metric", "awaited", "count"),
+    [("detect_ms", [], 1), ("detect_ms", ["f7"], 0), ("detect_ms{pause}", [], 0), ("writable_ms", [], 0)],
+)
+def test_a_failover_is_untimed_only_if_a_threshold_misses_it(metric, awaited, count):
+    thresholds = scenario(thresholds={metric: "max<500"})(story).thresholds
+    assert len(list(doubts.of_untimed_faults([FAILOVER | {"fault": "f7"}], awaited, thresholds))) == count
+
+
+@pytest.mark.parametrize(
+    ("names", "is_late"),
     [("fault_injected first_ack", 1), ("first_ack fault_injected", 0), ("fault_injected first_ack fault_healed", 0)],
 )
-def test_a_load_that_begins_after_the_faults_is_noticed(names, warnings):
+def test_a_load_that_begins_after_the_faults_is_noticed(names, is_late):
     thresholds = scenario(thresholds={"acked_lost": "count==0"})(story).thresholds
-    assert bool(run_warnings.why_load_is_late([{"event": name} for name in names.split()], thresholds)) == warnings
+    assert bool(doubts.why_load_is_late([{"event": name} for name in names.split()], thresholds)) == is_late

@@ -169,7 +169,10 @@ def test_a_breached_threshold_is_10(home: Path, call: Call, shared: Shared) -> N
         ("pass", {"recovery_ms": "max<500"}, 10, "never calls `await cluster.recovered(fault)`"),
         ("fault = cluster.kill(1)\nawait cluster.recovered(fault)", {}, 11, "mine.py:6 calls `kill` without `await`"),
         ("cluster.cut(1)", {}, 11, "mine.py:6 calls `cut` without `async with`"),
-        ("await cluster.kill('random,!controller')", {}, 0, "is never passed to `await cluster.recovered(fault)`"),
+        ("await cluster.kill('random,!controller')", {}, 0, "MEASURED  mine: 1 run"),
+        ("await cluster.configure('cluster', {'min.insync.replica': '3'})", {}, 11, "cannot be set"),
+        ("await cluster.configure('group:shpo', {'consumer.session.timeout.ms': '50000'})", {}, 11, "no such group"),
+        ("await cluster.begin('cut', 'client:shpo')", {}, 11, "no client with the id 'shpo'"),
         ("await cluster.cut(1)", {}, 11, "(mine.py:6)"),
         ("assert len(cluster.live) == 77", {}, 10, "where len(cluster.live) is 2"),
         ("raise SystemExit(0)", {}, 11, "called sys.exit(0)"),
@@ -189,14 +192,12 @@ def test_the_last_line_is_the_verdict(
 
 
 @pytest.mark.processes
-def test_the_verdict_says_that_writes_failed_for_longer_than_recovery_ms(
-    home: Path, call: Call, shared: Shared
-) -> None:
+def test_a_limit_on_recovery_ms_fails_if_writes_fail_for_longer(home: Path, call: Call, shared: Shared) -> None:
     body = "await cluster.recovered(await cluster.kill('random,!controller'))"  # the last replica rejects writes
-    file = write(home, "hidden", body, SMALL + ", thresholds={'recovery_ms': 'max<20000'}")
+    file = write(home, "hidden", body, SMALL + ", thresholds={'recovery_ms': 'max<2000'}")
     code, out, _ = call(*shared, str(file))
-    assert code == 0
-    assert "writable_ms max<20000 would fail" in out.splitlines()[-1]
+    assert code == 10
+    assert "until the run ended, which exceeds recovery_ms max<2000" in out.splitlines()[-1]
 
 
 @pytest.mark.processes
@@ -256,7 +257,7 @@ def test_out_replaces_earlier_results_but_no_other_file(name: str, home: Path, c
 def test_a_rejected_setting_is_11(settings: dict[str, str], home: Path, call: Call, shared: Shared) -> None:
     code, out, _ = call(*shared, str(write(home, "typo", "pass", f"{SMALL}, settings={settings}")), "--repeat", "2")
     assert (code, "run 2/2" in out) == (11, False)
-    assert "the brokers reject the setting min.insync.replica" in out.splitlines()[-1]
+    assert re.search(r"min.insync.replicas?=\S+ cannot be set", out.splitlines()[-1])
     assert ControlClient.find(SHARED).call("config_get")["config"] == {}
 
 
@@ -442,19 +443,6 @@ def test_an_interrupted_scenario_has_failed_and_is_healed(home: Path, call: Call
     assert (result["trouble"]["message"], result["exit_code"]) == ("interrupted", None)
     assert [run["passed"] for run in result["runs"]] == [False]
     assert [row["state"] for row in ControlClient.find(SHARED).call("status")["brokers"]] == ["live", "live"]
-
-
-@pytest.mark.processes
-def test_only_a_heal_before_the_move_gets_a_warning(home: Path, call: Call) -> None:
-    body = """\
-early = await cluster.kill('follower:t/0')
-await cluster.heal()
-await cluster.replicated(early)
-await cluster.replicated(await cluster.kill('follower:t/0'))
-await cluster.heal()"""
-    declared = "brokers=3, topics={'t': (1, 2)}, settings={'reassign.delay.ms': '1500'}"
-    result = json.loads(call(str(write(home, "move", body, declared)), "--json")[1])
-    assert [("`heal` ended" in warning, "(f1)" in warning) for warning in result["warnings"]] == [(True, True)]
 
 
 @pytest.mark.processes

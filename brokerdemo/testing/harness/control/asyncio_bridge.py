@@ -17,6 +17,7 @@ import trio
 
 from brokerdemo.common.errors import ClusterError
 from brokerdemo.testing.harness.control.cluster import Cluster
+from brokerdemo.testing.harness.observation.idle_calls import expecting_await
 from brokerdemo.testing.harness.observation.observer import WITHIN
 from brokerdemo.testing.harness.observation.view import View
 from brokerdemo.testing.harness.observation.waiting import Condition, evaluate, run_in_real_time
@@ -88,12 +89,13 @@ def _bridged(method: Callable[..., Any]) -> Callable[..., Any]:
         result = method(*args, **kwargs)
         return _Block(result) if isinstance(result, AbstractAsyncContextManager) and in_asyncio() else result
 
-    return coroutine if inspect.iscoroutinefunction(method) else function
+    return expecting_await(coroutine) if inspect.iscoroutinefunction(method) else function
 
 
 class AnyLoopCluster(Cluster):
     """A `Cluster` whose methods can be awaited under both trio and asyncio."""
 
+    @expecting_await
     async def until(self, holds: Condition, what: str = "the condition", *, within: str = WITHIN) -> None:
         """Like `Cluster.until`, but run the condition in the caller's event loop, so it can use that loop's objects."""
         if not in_asyncio():

@@ -19,12 +19,15 @@ from typing import Any, Unpack, cast
 
 import trio
 
-from brokerdemo.broker.settings.assignments import as_changes
+from brokerdemo.broker.settings.assignments import as_changes, select
+from brokerdemo.broker.settings.definitions import LOWER_BOUNDS, WITHOUT_EFFECT
+from brokerdemo.broker.settings.model import CLUSTER
+from brokerdemo.broker.settings.unsupported import classify
 from brokerdemo.cluster import targets
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
 from brokerdemo.cluster.external.requirements import FILES
-from brokerdemo.cluster.replies import FaultsReply
+from brokerdemo.cluster.replies import FaultsReply, HealReply
 from brokerdemo.cluster.up_options import parse_load
 from brokerdemo.common import event_types
 from brokerdemo.common.durations import parse_ms
@@ -51,10 +54,10 @@ from brokerdemo.testing.harness.observation.view import (
     Recovery,
     Restarted,
     View,
-    show_warning,
 )
 from brokerdemo.testing.harness.observation.waiting import Event, NotInTime, NotRecovered
 from brokerdemo.testing.harness.programs.service_options import WatchedOptions, refuse_unknown
+from brokerdemo.testing.judge.verdict import how_to_accept
 lazy from brokerdemo.cluster.external.supervisor import until_aborted
 
 Record = Callable[[str, float, str], None]
@@ -105,6 +108,11 @@ class Cluster(ClusterObserver):
         """If set, notes the topics that this object creates and the settings that it changes."""
         self._on_offsets_topic_sized: Callable[[], Awaitable[None]] | None = None
         """If set, awaited when this object has configured the size of the offsets topic, or is about to create it."""
+        self._accepted = frozenset[str]()
+        """The findings that the test or the scenario accepts."""
+        self._absent_clients: dict[str, str] = {}
+        """For each fault that names a client which no broker has seen yet: a sentence that says so."""
+        self._configured_groups: set[str] = set()
 
     # --- faults
 
@@ -297,13 +305,17 @@ class Cluster(ClusterObserver):
         return await self._inject(verbs.fault(verb, targets=await self._choose(target), **args))
 
     async def end(self, faults: tuple[Fault, ...], *, broker: int | None = None) -> None:
-        """Heal the faults that `begin` returned. Warn if one names a client that has not connected.
+        """Heal the faults that `begin` returned.
 
         With `broker`, heal only that broker's part, such as one link of `cut("client:shop")`.
         """
-        healed = await self._do(verbs.heal(faults=[fault.id for fault in faults], broker=broker))
-        if "warning" in healed:
-            show_warning(healed["warning"], stacklevel=2)
+        self._note_clients(await self._do(verbs.heal(faults=[fault.id for fault in faults], broker=broker)))
+
+    def _note_clients(self, reply: HealReply) -> None:
+        """Forget the absence of the clients that were connected when their faults were healed."""
+        if "warning" not in reply and self._absent_clients:
+            for fault in reply["healed"]:
+                self._absent_clients.pop(fault, None)
 
     async def restart(
         self,
@@ -422,7 +434,7 @@ class Cluster(ClusterObserver):
 
     async def _resume_everything(self, *, wait: bool = True, within_ms: float | None = None) -> None:
         """End all network, disk and request faults, and resume the paused processes. Dead brokers stay dead."""
-        await self._ask(verbs.heal())
+        self._note_clients(await self._ask(verbs.heal()))
         await self.refresh()
         if not self._lacks("coordination"):
             # This includes the coordination servers, which brokers need in order to register again.
@@ -617,20 +629,20 @@ class Cluster(ClusterObserver):
             self._journal.note_deletion(name)
 
     async def configure(self, scope: str, settings: Mapping[str, str]) -> ConfigChange:
-        """Change settings, and wait until every live broker has applied or rejected them.
-
-        Each rejected setting causes a `UserWarning`.
+        """Change settings, and wait until every live broker has applied them.
 
         Args:
             scope: `"cluster"`, `"broker:ID"`, `"topic:NAME"` or `"group:ID"`.
             settings: The new values, by setting name.
 
         Returns:
-            How long each broker took to apply the change, and the rejected settings.
+            How long each broker took to apply the change.
+
+        Raises:
+            ClusterError: If a setting is invalid, unless the test accepts `"rejected"`. If the cluster ignores one
+                whose effect a client could notice, unless the test accepts `"no-effect"`.
         """
-        change = await self.config.set(scope, settings)
-        change.warn_if_rejected()
-        return change
+        return await self.config.set(scope, settings)
 
     # --- clients and measurements
 
@@ -762,6 +774,8 @@ class Cluster(ClusterObserver):
     async def _inject(self, call: verbs.Call[FaultsReply]) -> tuple[Fault, ...]:
         self._since = await self.now()
         reply = await self._ask(call)
+        if "warning" in reply:
+            self._absent_clients |= {raw["fault"]: reply["warning"] for raw in reply["faults"]}
         return tuple(Fault.of(raw, self._since) for raw in reply["faults"])
 
     async def _choose(self, target: int | str) -> int | str:
@@ -809,25 +823,44 @@ class Config:
         return str(setting["value"])
 
     async def set(self, scope: str, settings: Mapping[str, str], *, within: str = WITHIN) -> ConfigChange:
-        """Change settings, and wait until every live broker has applied or rejected them.
-
-        Unlike `Cluster.configure`, this does not warn about rejected settings.
-
-        Returns:
-            How long each broker took to apply the change, and the rejected settings.
-        """
+        """Change settings as `Cluster.configure` does, with a timeout of your choice."""
         cluster, stored = self._cluster, as_changes(settings)
+        is_strict = "rejected" not in cluster._accepted
         if cluster._journal is not None:
             cluster._journal.note_settings(scope, stored, await self.get(scope))
         reply = await cluster._do(
-            verbs.config_set(scope=scope, settings=stored, check=False, within_ms=cluster._timeout_ms(within))
+            verbs.config_set(scope=scope, settings=stored, check=is_strict, within_ms=cluster._timeout_ms(within))
         )
         if scope == "cluster" and stored.keys() & SIZE_OF_OFFSETS_TOPIC:
             await cluster._offsets_topic_sized()
+        if scope.startswith("group:"):
+            cluster._configured_groups.add(scope.removeprefix("group:"))
+        # The znode may also hold an invalid setting that somebody else has written.
+        if is_strict and (own := [entry for entry in reply.get("rejected", ()) if entry["key"] in stored]):
+            what = f"the brokers reject {own[0]['key']}={own[0]['value']}"
+            raise ClusterError(Code.USAGE, what, own[0]["reason"], how_to_accept("rejected"))
+        harmless = _note_on_tuning(stored, like_kafka=cluster.like_kafka)
+        if reply.get("warning", "") not in ("", harmless) and "no-effect" not in cluster._accepted:
+            code = Code.SCENARIO_BROKEN if cluster.external else Code.USAGE  # the plugin skips a test for the first
+            raise ClusterError(code, reply["warning"], "", how_to_accept("no-effect"))
         applied = {int(applied["broker"]): float(applied["delay_ms"]) for applied in reply.get("applied", ())}
         for delay_ms in applied.values():
             cluster._record("config_delay_ms", delay_ms, "")
         return ConfigChange(scope, applied, tuple(reply.get("rejected", ())), reply.get("warning", ""))
+
+
+def _note_on_tuning(settings: Mapping[str, str | None], *, like_kafka: bool) -> str:
+    """Return the note on those ignored settings that a test cannot depend on, such as the number of threads.
+
+    They include the lower bounds of timeouts, which suites lower for an embedded Kafka, and which are not checked here.
+    """
+
+    def is_tuning(name: str, text: str) -> bool:
+        rule = classify(name, text)
+        return not (rule.instead or rule.differs) if rule else name in WITHOUT_EFFECT or name in LOWER_BOUNDS
+
+    tuning = {name: text for name, text in settings.items() if text is not None and is_tuning(name, text)}
+    return select(CLUSTER, tuning, like_kafka=like_kafka).note
 
 
 class _SupervisedResources:

@@ -10,6 +10,7 @@ test may leave invalid ones that keep the brokers from starting. Each config zno
 its data.
 """
 
+import warnings
 from collections import Counter
 from collections.abc import Collection, Mapping
 from contextlib import AbstractAsyncContextManager, suppress
@@ -27,7 +28,6 @@ from brokerdemo.kafka.client.client_config import parse_bootstrap
 from brokerdemo.kafka.client.undo import Settings, Snapshot, Topic
 from brokerdemo.testing.harness.control.cluster import SIZE_OF_OFFSETS_TOPIC, Cluster
 from brokerdemo.testing.harness.observation.observer import LONGER
-from brokerdemo.testing.harness.observation.view import show_warning
 from brokerdemo.testing.harness.observation.waiting import NotInTime
 
 _WITHIN_S = 20.0
@@ -83,7 +83,8 @@ async def restore_ports(cluster: Cluster, before: Counter[int]) -> None:
         for broker, count in changes.items()
     )
     for broker in port_changes(cluster) - before:
-        show_warning(f"broker {broker} keeps its new ports, because another program has an old one", stacklevel=1)
+        text = f"broker {broker} keeps its new ports, because another program has an old one"
+        warnings.showwarning(UserWarning(text), UserWarning, __file__, 0)  # unlike `warn`, this cannot fail a test
 
 
 async def restore(cluster: Cluster, before: Snapshot, *, keep_records: bool) -> None:

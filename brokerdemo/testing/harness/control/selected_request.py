@@ -15,7 +15,7 @@ from brokerdemo.broker.serving.request_tally import Tally
 from brokerdemo.common.durations import parse_ms
 from brokerdemo.common.visible_text import visible_line
 from brokerdemo.kafka.request_faults import AUTHENTICATE, Action, Point, Rule
-from brokerdemo.testing.harness.observation.unentered import warn_unless_entered
+from brokerdemo.testing.harness.observation import idle_calls
 from brokerdemo.testing.harness.observation.view import Fault
 
 REQUESTS_SHOWN = 20
@@ -47,6 +47,18 @@ class NotStruck(AssertionError):
     """
 
 
+def report_miss(explanation: str, error_type: type[BaseException] | None) -> None:
+    """Raise `NotStruck` at the end of a block, unless the block has raised an exception of its own.
+
+    The test may catch that one, and take it for the effect of the fault. It then fails at its end.
+    """
+    __tracebackhide__ = True
+    if error_type is None:
+        raise NotStruck(explanation)
+    if issubclass(error_type, Exception) and not issubclass(error_type, AssertionError):
+        idle_calls.note(explanation)
+
+
 class RequestFault:
     """A context manager that arms a request fault on entry and disarms it on exit.
 
@@ -76,7 +88,8 @@ class RequestFault:
         self._owner = owner
         self._blocking = blocking
         self._must_trigger = must_strike
-        self._entered = warn_unless_entered(self, "on", "async with" if blocking is None else "with")
+        keyword = "async with" if blocking is None else "with"
+        self._entered = idle_calls.expect("on", keyword) if must_strike else lambda: None
         self.tally: Tally | None = None
         """The state that the fault shares with the brokers. Set on entry."""
 
@@ -107,8 +120,8 @@ class RequestFault:
     async def __aexit__(self, error_type: type[BaseException] | None, *_: object) -> None:
         __tracebackhide__ = True
         await self._owner._disarm(self)
-        if self._must_trigger and error_type is None and not self.struck:
-            raise NotStruck(self._explain_miss())
+        if self._must_trigger and not self.struck:
+            report_miss(self._explain_miss(), error_type)
 
     def __enter__(self) -> Self:
         if self._blocking is None:

@@ -3,7 +3,6 @@
 They wrap the JSON responses of the supervisor.
 """
 
-import warnings
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
@@ -22,7 +21,7 @@ from brokerdemo.faults.active import are_cut
 from brokerdemo.observe.broker_stops import BrokerStop
 from brokerdemo.observe.fault_report import FaultReport, UsersReport
 from brokerdemo.observe.metrics import of_fault, of_moments
-from brokerdemo.testing.harness.observation.unentered import warn_unless_entered
+from brokerdemo.testing.harness.observation import idle_calls
 
 JSON = Mapping[str, Any]
 
@@ -69,7 +68,7 @@ class FaultBlock(AbstractAsyncContextManager[Fault]):
         end: Callable[[tuple[Fault, ...]], Awaitable[None]],
         call: str = "a fault",
     ) -> None:
-        self._entered = warn_unless_entered(self, call, "async with")
+        self._entered = idle_calls.expect(call, "async with")
         self._begin = begin
         self._end = end
         self._faults: tuple[Fault, ...] = ()
@@ -274,35 +273,14 @@ class ConfigChange:
     applied_ms: Mapping[int, float]
     """For each broker id, the milliseconds from writing the change until the broker applied it."""
     rejected: tuple[RejectedSetting, ...]
-    """The settings that brokers rejected. Each entry has the fields `key`, `value` and `reason`."""
+    """The settings that brokers rejected, if the test accepts that. Each has the fields `key`, `value` and `reason`."""
     warning: str = ""
-    """Why settings that were accepted do not fit together, or an empty string."""
+    """Which of the settings have no effect, and why, or an empty string."""
 
     @property
     def slowest_ms(self) -> float:
         """The milliseconds until the last broker applied the change, or 0 if no broker did."""
         return max(self.applied_ms.values(), default=0.0)
-
-    def warn_if_rejected(self) -> None:
-        """Emit a `UserWarning` for `warning` and for each rejected setting, attributed to the caller of `configure`.
-
-        The warning is only displayed, even if warnings are configured as errors, because a test may provoke a rejection
-        on purpose.
-        """
-        ignored = f"the brokers ignore a setting of {self.scope}"
-        problems = [
-            f"{ignored}: {rejected['key']}={rejected['value']}: {rejected['reason']}" for rejected in self.rejected
-        ]
-        for problem in filter(None, dict.fromkeys([*problems, self.warning])):
-            show_warning(problem, stacklevel=3)
-
-
-def show_warning(text: str, stacklevel: int) -> None:
-    """Emit a `UserWarning` as `warnings.warn` does, but only display it if warnings are configured as errors."""
-    try:
-        warnings.warn(text, stacklevel=stacklevel + 1)
-    except UserWarning as warning:
-        warnings.showwarning(warning, UserWarning, __file__, 0)
 
 
 @dataclass(frozen=True, slots=True)
@@ -417,9 +395,14 @@ class View:
         names = self._of_run(names)
         return [f"a leader for {some(names)}"] if names else []
 
-    def not_writable(self) -> list[str]:
-        """Describe the user partitions that take no writes with `acks=all`. Return an empty list if there are none."""
-        names = self._of_run([str(key) for key in health.outages(self.status) if key.topic not in OWN_TOPICS])
+    def not_writable(self, *, internal: bool = False) -> list[str]:
+        """Describe the partitions that take no writes with `acks=all`. Return an empty list if there are none.
+
+        Args:
+            internal: Include the cluster's own topics, such as that of the prober.
+        """
+        keys = [key for key in health.outages(self.status) if internal or key.topic not in OWN_TOPICS]
+        names = self._of_run([str(key) for key in keys])
         return [f"{some(names)} to take writes"] if names else []
 
     def not_in_sync(self) -> list[str]:

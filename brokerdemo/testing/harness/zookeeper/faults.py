@@ -20,8 +20,8 @@ import trio
 from brokerdemo.common.durations import parse_ms
 from brokerdemo.common.plurals import plural
 from brokerdemo.kafka.request_faults import Action
-from brokerdemo.testing.harness.control.selected_request import REQUESTS_SHOWN, NotStruck, Process
-from brokerdemo.testing.harness.observation.unentered import warn_unless_entered
+from brokerdemo.testing.harness.control.selected_request import REQUESTS_SHOWN, Process, report_miss
+from brokerdemo.testing.harness.observation import idle_calls
 from brokerdemo.testing.harness.observation.waiting import run_in_real_time
 from brokerdemo.testing.harness.zookeeper.closed_connections import reasons_in, size_of
 from brokerdemo.testing.harness.zookeeper.history import Call, History
@@ -266,7 +266,7 @@ class LastingFault[T]:
 
     def __init__(self, begin: Callable[[], T], end: Callable[[T], None], call: str) -> None:
         self._begin, self._end = begin, end
-        self._entered = warn_unless_entered(self, call, "with")
+        self._entered = idle_calls.expect(call, "with")
 
     def __enter__(self) -> T:
         self._entered()
@@ -303,6 +303,7 @@ class ZooKeeperFault:
         self.in_progress = trio.Lock()
         self._injector = injector
         self._times = times
+        self._entered = idle_calls.expect("on", "with")
         self._reset()
 
     def _reset(self) -> None:
@@ -347,6 +348,7 @@ class ZooKeeperFault:
         return name, path.removeprefix(self._counter.chroot) or "/"
 
     def __enter__(self) -> Self:
+        self._entered()
         self._reset()
         self._injector.arm(self)
         return self
@@ -354,8 +356,8 @@ class ZooKeeperFault:
     def __exit__(self, error_type: type[BaseException] | None, *_: object) -> None:
         __tracebackhide__ = True
         self._injector.disarm(self)
-        if error_type is None and not self.struck:
-            raise NotStruck(self._explain_miss())
+        if not self.struck:
+            report_miss(self._explain_miss(), error_type)
 
     async def __aenter__(self) -> Self:
         return self.__enter__()

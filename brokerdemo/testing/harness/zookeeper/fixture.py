@@ -14,6 +14,7 @@ lazy from kazoo.exceptions import KazooException
 lazy from kazoo.handlers.threading import KazooTimeoutError
 
 from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.testing.harness.observation.idle_calls import expecting_await
 lazy from brokerdemo.testing.harness.zookeeper.failure_report import explain
 lazy from brokerdemo.testing.harness.zookeeper.faults import Injector, LastingFault, SelectedZooKeeperRequest
 lazy from brokerdemo.testing.harness.zookeeper.members import Members, poll, poll_async, running
@@ -186,6 +187,7 @@ class ZooKeeper:
             result.close()
             raise TypeError("the condition of zookeeper.until is async: await zookeeper.until_async(...) instead")
 
+    @expecting_await
     async def until_async(
         self, holds: Callable[[], object], what: str = "the condition", *, within: str = "10s"
     ) -> None:
@@ -243,11 +245,11 @@ class ZooKeeper:
                 del _INJECTORS[proxied._injector_key]
 
     @contextmanager
-    def for_test(self, warn: Callable[[str], None] = lambda text: None) -> Iterator[ZooKeeper]:
+    def for_test(self, on_leak: Callable[[str], None] = lambda text: None) -> Iterator[ZooKeeper]:
         """Create a chroot for one test, and yield a `ZooKeeper` that points to it.
 
         Afterwards the chroot is deleted as far as possible. ACLs or a client that is still writing may leave znodes
-        behind, but no later test sees them. `warn` is called if the test has changed znodes outside its chroot.
+        behind, but no later test sees them. `on_leak` is called if the test has changed znodes outside its chroot.
         """
         with _connected(self.direct_hosts) as client:
             self._tests += 1
@@ -269,14 +271,14 @@ class ZooKeeper:
             for deletion in [client.delete_async(path) for path in reversed(_tree(client, [root]))]:
                 deletion.wait()
             if not self.external and (changed := self._changes_outside_chroots(client)):
-                warn(
+                on_leak(
                     f"a client has dropped the chroot of zookeeper.hosts, so later tests see its znodes: {changed[0]}; "
                     "give it the chroot as its path or namespace, or share a server on purpose with `session_zookeeper`"
                 )
 
     def _changes_outside_chroots(self, client: Any) -> list[str]:
         """Return the znodes outside the tests' chroots that were created or changed since the last call."""
-        # This check only produces a warning, so a znode that a test's ACL hides from it must not fail the test.
+        # A znode that a test's ACL hides from this check is hidden from later tests too.
         names, zxids = [], {}
         with suppress(KazooException):
             names = [name for name in client.get_children("/") if not name.startswith("pytest-")]

@@ -128,5 +128,7 @@ def test_the_properties_of_the_fixtures_can_be_read(brokers, zookeeper):
     brokers.kill("controller")
     brokers.until(lambda view: view.controller in view.live and len(view.live) == 2, within="60s")
     assert len(read_properties(brokers)["live"]) == 2
-    assert read_properties(zookeeper.on("create").drop_reply())["seen"] == {}
+    with pytest.raises(AssertionError, match="did not strike"), zookeeper.on("create").drop_reply() as fault:
+        seen = read_properties(fault)["seen"]
+    assert seen == {}
     assert read_properties(zookeeper)["hosts"] == zookeeper.proxy_hosts
