@@ -19,7 +19,7 @@ from brokerdemo.common.visible_text import displayed
 from brokerdemo.kafka.client import real_time as time
 from brokerdemo.kafka.request_faults import SIGNALS_CLIENT, Point
 from brokerdemo.pytest_plugin.explored_run import Options, Run, default_points, explored_run, why_impossible
-from brokerdemo.pytest_plugin.session import CRASHES, IN_USE, RUN, VARIANT
+from brokerdemo.pytest_plugin.session import IN_USE, RUN, VARIANT
 from brokerdemo.testing.explore.planning.destination import DESTINATION, DestinationPoint, parse_destination
 from brokerdemo.testing.explore.planning.points import left_out_hang
 from brokerdemo.testing.explore.scheduling.progress import ProgressEstimator
@@ -100,8 +100,7 @@ def _watched(brokers: Brokers, run: Run) -> Iterator[None]:
     if not any(options.service.values()):
         yield
         return
-    accepted, _ = split_accepted(_texts(options.accept))
-    watch = brokers.aio.watch(**options.service | {"accept": sorted(accepted)})
+    watch = brokers.aio.watch(**options.service | {"accept": sorted(options.accepted)})
     brokers._run(watch.__aenter__)
     yield
     brokers._run(partial(watch.__aexit__, None))
@@ -217,7 +216,7 @@ def _add_outcomes(call: pytest.TestReport, results: Results[Run], options: Optio
             lines.append(f"    cause:     {bug}")
         if python := point.as_python(client=options.client):
             lines.append(f"    in a test: {python}")
-        lines += ["", *(f"a service crashed: {crash}" for crash in run.crashes)]
+        lines += ["", *run.crashes]
         if run.failure:
             lines.append(run.failure.longreprtext)
             call.sections = [section for section in run.failure.sections if section[0] == "brokers"] + call.sections
@@ -271,13 +270,11 @@ def _may_exit(point: Point) -> bool:
 def _run(item: pytest.Item, point: Point | None, options: Options) -> Run:
     run = item.stash[RUN] = Run(point, options, ProgramHistory(time.time_ns() - time.monotonic_ns()))
     item.stash[VARIANT] = f"[{point}]" if point else ""
-    item.stash[CRASHES] = []
     try:
         # With its parent as the next item, only the fixtures of the test itself are torn down.
         item.ihook.pytest_runtest_protocol(item=item, nextitem=item.parent)
     finally:
         del item.stash[RUN]
-        run.crashes = item.stash[CRASHES]
         run.environment.close()  # after Ctrl-C, or an error in the teardown of a fixture
     return run
 

@@ -19,6 +19,7 @@ from brokerdemo.pytest_plugin import on_demand, summary
 from brokerdemo.pytest_plugin.requested_by_name import has_cluster
 from brokerdemo.pytest_plugin.session import RUN
 
+pytest_plugins = ["brokerdemo.pytest_plugin.service_hooks"]
 _MARKER = (
     "explore(client='', at=(), accept=(), first=False, strict=False, setup='', destination='', proxy_host=..., "
     "**service): rerun the test once for each fault that can be injected into the Kafka requests it sends; "

@@ -21,14 +21,16 @@ from brokerdemo.pytest_plugin.explored_environment import ProxiedDestination, ex
 from brokerdemo.testing.explore.planning.destination import DESTINATION
 from brokerdemo.testing.explore.planning.points import destination_points, points_of
 from brokerdemo.testing.explore.state.open_transactions import is_time_to_abort, left_open
+from brokerdemo.testing.explore.verdicts.outcomes import split_accepted
 from brokerdemo.testing.harness.clients.request_log_tail import RequestLogTail
 from brokerdemo.testing.harness.clients.watch import Seen
 from brokerdemo.testing.harness.control.selected_request import RequestFault
 from brokerdemo.testing.harness.fixtures.synchronous_cluster import Brokers
 from brokerdemo.testing.harness.observation.waiting import run_in_real_time
 from brokerdemo.testing.harness.programs.program import STOPPED
-from brokerdemo.testing.harness.programs.service import Service, own_addresses
+from brokerdemo.testing.harness.programs.service import Service
 from brokerdemo.testing.harness.programs.service_options import WatchedOptions, refuse_unknown
+from brokerdemo.testing.harness.programs.service_rejections import own_addresses
 from brokerdemo.testing.harness.programs.service_runner import ServiceRunner
 from brokerdemo.testing.judge.history import ProgramHistory
 
@@ -88,6 +90,11 @@ class Options:
         refuse_unknown(service, WatchedOptions, "explore")
         return cls(service=service, **arguments)
 
+    @property
+    def accepted(self) -> frozenset[str]:
+        """The findings that `accept` names. Raises ClusterError (usage)."""
+        return split_accepted([self.accept] if isinstance(self.accept, str) else self.accept)[0]
+
 
 @dataclass(slots=True)
 class Run:
@@ -103,6 +110,7 @@ class Run:
     watches: list[Seen] = field(default_factory=list)
     """The results of the watches that have ended in the test."""
     crashes: list[str] = field(default_factory=list)
+    """A description of each crash of a service, even if the test has expected it."""
     has_completed_body: bool = False
     marker_watch: Seen | None = None
     """The watch that the arguments of the marker describe, if any."""
@@ -305,8 +313,8 @@ class _FaultDriver:
         return True
 
     def _running_services(self) -> list[Service]:
-        return [service for service in self._brokers.services if service.exit_code is None]
+        return [service for service in self._brokers.services if service._poll() is None]
 
     def _exited_services(self) -> list[Service]:
         """Return the services that have exited by themselves, and not because the test has stopped them."""
-        return [service for service in self._brokers.services if service.exit_code not in (None, *STOPPED)]
+        return [service for service in self._brokers.services if service._poll() not in (None, *STOPPED)]

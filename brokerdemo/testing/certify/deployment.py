@@ -24,6 +24,7 @@ from brokerdemo.testing.harness.clients import request_log_reader
 from brokerdemo.testing.harness.control.cluster import Cluster
 from brokerdemo.testing.harness.programs.feed import FIRST_NUMBER
 from brokerdemo.testing.harness.programs.program import STOP_WITHIN_S, STOPPED, Program, client_access, client_variables
+from brokerdemo.testing.harness.programs.rejections import RejectionWatch
 from brokerdemo.testing.harness.programs.run_variables import RunVariables
 from brokerdemo.testing.harness.programs.service_runner import ServiceRunner, Workspace
 from brokerdemo.testing.harness.programs.service_spec import DELIVERED
@@ -79,6 +80,7 @@ class Deployment:
             options.command, directory, self._access, service=options.service, variables=variables, workspace=workspace
         )
         self.program = self.runner.instance()
+        self._rejections = RejectionWatch(cluster, must_write=bool(options.service.writes))
         self.started_ns = 0
         """When the program was last started."""
         self.exited_ns: int | None = None
@@ -207,7 +209,10 @@ class Deployment:
         return max(self.within_s, WITHIN_S) + (self.takeover_s if may_take_over else 0)
 
     async def until(self, holds: Callable[[], object], within_s: float) -> bool:
-        """Read the request logs until a condition holds. Return False on a timeout or if the program exits first."""
+        """Read the request logs until a condition holds. Return False on a timeout or if the program exits first.
+
+        Raises ClusterError if the brokers have rejected the program.
+        """
         with trio.move_on_after(within_s):
             while self.program.runs():
                 await trio.sleep(COUNTING_POLL_S if self.options.is_counted else request_log_reader.POLL_S)
@@ -218,8 +223,14 @@ class Deployment:
                     await trio.to_thread.run_sync(self.identifiers.prepare, records)
                 if holds():
                     return True
+                await self._raise_if_rejected()
         self.logs.read()
+        await self._raise_if_rejected()
         return False
+
+    async def _raise_if_rejected(self) -> None:
+        if self.has_request_logs:
+            await self._rejections.check(self.history.requests, self.program.excerpt, has_ended=not self.program.runs())
 
     async def settle(self, quiet_s: float = QUIET_S, is_complete: Callable[[], bool] = lambda: False) -> None:
         """Wait until the service has committed all input and then written nothing for `quiet_s`, or `is_complete`.

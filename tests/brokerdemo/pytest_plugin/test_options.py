@@ -157,10 +157,6 @@ def test_a_new_cluster_follows(brokers):
 def test_only_generated_names_are_deleted_without_isolation(brokers):
     assert [topic["name"] for topic in brokers.view().status["topics"]] == ["fixed"]
 
-def test_a_crash_gets_a_warning(brokers):
-    service = brokers.service("false")
-    brokers.until(lambda: service.exit_code)
-
 def test_reported(brokers):
     assert False
 """
@@ -173,8 +169,7 @@ def test_a_failed_scenario_and_a_failed_cleanup_fail_their_tests(project: Path) 
     (project / "scenarios" / "too_slow.py").write_text(SCENARIOS)
     (project / "test_shop.py").write_text(TESTS)
     code, out = run(project, *PLAIN, "--scenario-repeat=2", "--scenario-seed=7", "--brokers-report=evidence")
-    assert (code, "2 failed, 4 passed, 1 warning, 1 error" in out) == (1, True), out
-    assert "a service crashed during this test: false had ended with exit code 1" in out
+    assert (code, "2 failed, 3 passed, 1 error" in out) == (1, True), out
     assert "FAILED scenarios/too_slow.py::too_slow" in out
     assert "the test left the cluster unable to recover:\nbroker 1 stays dead" in out
     assert (project / "evidence/test_shop.py-test_reported/report.html").exists()

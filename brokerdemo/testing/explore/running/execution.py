@@ -182,7 +182,7 @@ class Execution:
         before_end: Callable[[], Awaitable[None]] | None = None,
         around_check: AbstractAsyncContextManager[None] | None = None,
     ) -> None:
-        """Make the run.
+        """Make the run. Raises ClusterError if the brokers reject the program.
 
         Args:
             before_end: Called when the program has finished, before it is stopped.
@@ -196,6 +196,8 @@ class Execution:
                 while (step := run.next_step(time.monotonic_ns())) is not Step.END:
                     await self._carry_out(step)
                     await self._observe()
+                    await self._kafka.raise_if_rejected(self._first.excerpt, has_ended=False)
+                await self._kafka.raise_if_rejected(self._first.excerpt, has_ended=True)
                 await self._wait_for_failover()  # a batch job may have exited during the outage
             self._release_core()
             if self._feed_command:

@@ -1,7 +1,7 @@
 """Carries out the steps of a run that concern its Kafka cluster: the input, the request fault, and the evictions."""
 
 import time
-from collections.abc import AsyncIterator, Collection, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -27,6 +27,7 @@ from brokerdemo.testing.harness.control.selected_request import RequestFault
 from brokerdemo.testing.harness.observation.waiting import NotRecovered
 from brokerdemo.testing.harness.programs.feed import Feed
 from brokerdemo.testing.harness.programs.program import client_access
+from brokerdemo.testing.harness.programs.rejections import RejectionWatch
 from brokerdemo.testing.harness.programs.service_runner import ServiceRunner
 from brokerdemo.testing.judge.history import ProgramHistory
 from brokerdemo.testing.judge.records import Convert
@@ -98,6 +99,7 @@ class KafkaDriver:
     _cluster: Cluster
     _admin: AdminClient
     _logs: RequestLogs = field(init=False)
+    _rejections: RejectionWatch = field(init=False)
     _tally: Tally | None = None
     _feeding: trio.StrictFIFOLock = field(default_factory=trio.StrictFIFOLock)
 
@@ -118,6 +120,7 @@ class KafkaDriver:
             is_excluded=lambda entry: entry.arrived_ns < start_ns,
         )
         self._run.kafka.history = self._logs.history
+        self._rejections = RejectionWatch(self._cluster, must_write=bool(self._run.plan.writes))
 
     def access(self, *, is_under_test: bool = False) -> tuple[str, dict[str, str]]:
         """Return the bootstrap address and the environment variables of a program."""
@@ -135,6 +138,11 @@ class KafkaDriver:
     def read_requests(self) -> None:
         """Add the new entries of the brokers' request logs to the run's history."""
         self._logs.read()
+
+    async def raise_if_rejected(self, output: Callable[[], str], *, has_ended: bool) -> None:
+        """Raise ClusterError if the brokers have rejected the program in a run without a fault."""
+        if self._run.point is None:
+            await self._rejections.check(self._logs.history.requests, output, has_ended=has_ended)
 
     async def read_records(self) -> None:
         """Read the topics that the program has used, for the next comparison."""

@@ -113,6 +113,14 @@ class Cluster(ClusterObserver):
         self._absent_clients: dict[str, str] = {}
         """For each fault that names a client which no broker has seen yet: a sentence that says so."""
         self._configured_groups: set[str] = set()
+        self._on_refresh: Callable[[], Awaitable[None]] | None = None
+        """If set, awaited at each `refresh` of a test, and so during most waits, which it may end with an error."""
+
+    async def refresh(self) -> View:
+        """Fetch the current state of the cluster, and return it as a `View`."""
+        if self._on_refresh and not self._is_cleaning_up:
+            await self._on_refresh()
+        return await super().refresh()
 
     # --- faults
 

@@ -27,6 +27,9 @@ class ScriptedKafka(Clients):
         if self.run.instances[FIRST].is_running:
             next(self._program, None)
 
+    async def raise_if_rejected(self, output, *, has_ended):
+        pass
+
     async def read_records(self):
         self.run.kafka.output.logs = self.read_logs()
 

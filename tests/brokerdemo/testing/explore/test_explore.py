@@ -129,7 +129,7 @@ def test_an_explored_test_fails_once_and_names_the_point(tmp_path, context):
     assert "assert [1] == [0]" in page.read_text()
 
 
-SKIPS_AND_CRASHES = """
+SKIPS = """
 import pytest
 
 pytestmark = pytest.mark.brokers(n=1, session_timeout="8s", topics={})
@@ -138,23 +138,14 @@ pytestmark = pytest.mark.brokers(n=1, session_timeout="8s", topics={})
 @pytest.mark.explore(setup="touch witness")
 def test_skipped(brokers):
     pass
-
-def test_services(brokers):
-    brokers.service("sleep 600").kill()
-    crashing = brokers.service("echo no $((1 + 1))nd order; exit 3")
-    brokers.until(lambda: crashing.exit_code)
 """
 
 
-def test_a_skipped_test_has_no_setup_and_a_crashed_service_is_a_warning_even_if_warnings_are_errors(tmp_path):
-    Path("pytest.ini").write_text("[pytest]\nfilterwarnings = error::pytest.PytestWarning")
-    Path("test_shop.py").write_text(SKIPS_AND_CRASHES)
+def test_a_skipped_test_has_no_setup(tmp_path):
+    Path("test_shop.py").write_text(SKIPS)
     code, out = run(tmp_path, *PLAIN)
-    assert code == pytest.ExitCode.OK, out
-    assert "1 passed, 1 skipped, 1 warning" in out
+    assert (code, "1 skipped" in out) == (pytest.ExitCode.OK, True), out
     assert not Path("witness").exists()
-    assert "had ended with exit code 3" in out
-    assert "| no 2nd order" in out
 
 
 PROCESS_POINTS = [

@@ -11,7 +11,7 @@ def test_a_late_response_to_the_previous_run_is_no_request_of_this_run(tmp_path)
     log = tmp_path / "brokers" / "1" / "requests.ndjson"
     log.parent.mkdir(parents=True)
     cluster = SimpleNamespace(place=SimpleNamespace(state_dir=tmp_path), _lacks=lambda feature: False)
-    run = SimpleNamespace(directory=tmp_path, kafka=SimpleNamespace())
+    run = SimpleNamespace(plan=SimpleNamespace(writes=()), directory=tmp_path, kafka=SimpleNamespace())
 
     def response(api, asked_ns):
         entry = {"broker": 1, "client": api, "client_id": "shop", "api": api, "correlation_id": 1}

@@ -57,8 +57,8 @@ def test_a_service_that_has_ended_by_itself(brokers, tmp_path, ended_by, next_ca
             getattr(service, next_call)()
         brokers.until(lambda: service.exit_code is not None, within="60s")
         assert read_properties(service) == running | {"exit_code": exit_code}
-    crashes = service._take_crashes()  # the plugin would warn of them
-    assert ["exit code 3\n| ready" in crash for crash in crashes] == [True] * (ended_by == "crash")
+    crashes = [("exit code 3\n| ready" in crash.text, crash.is_expected) for crash in service._take_failures()]
+    assert crashes == [(True, next_call != "start")] * (ended_by == "crash")
 
 
 def methods_of(cls):
@@ -79,7 +79,6 @@ def test_every_method_of_the_brokers_works_beside_a_service(brokers, tmp_path, h
     if has_crashed:
         os.kill(service.pid, signal.SIGUSR1)
         spy.until(lambda: service.exit_code == 3, within=within)
-        assert len(service._take_crashes()) == 1  # the plugin would warn of it
 
     since, since_ns, topic = spy.now(), time.monotonic_ns(), spy.topic("orders", partitions=1)
     spy.create_topic("short-lived", partitions=1, within=within)
