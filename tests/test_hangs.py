@@ -49,7 +49,7 @@ BROKER = r"Its stderr is \S+/brokers/1/stderr\n.* in watch_clock\n"
 @pytest.mark.parametrize(
     ("test", "stacks"),
     [
-        ("test_timeout", rf" in test_timeout\n.*{BROKER}"),
+        pytest.param("test_timeout", rf" in test_timeout\n.*{BROKER}", marks=pytest.mark.long),
         ("test_deadline", rf"/brokers/2/stderr\nIt is PAUSED.*{BROKER}"),
         ("test_subprocess", r"line 1 in stuck\n"),
         ("test_gil", r"line \d+ in test_gil\n"),

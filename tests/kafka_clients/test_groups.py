@@ -72,6 +72,7 @@ def groups(brokers: Brokers) -> Iterator[Groups]:
             member.kill()
 
 
+@pytest.mark.long
 def test_groups_survive_killed_brokers_and_members(brokers: Brokers) -> None:
     # With the classic protocol the members choose these values; with the consumer protocol the broker does.
     intervals = {"session.timeout.ms": SESSION_TIMEOUT_MS, "heartbeat.interval.ms": HEARTBEAT_MS}

@@ -142,7 +142,7 @@ def test_an_unwritable_home_is_reported(sh: Sh, tmp_path: Path) -> None:
     assert "export BROKERDEMO_HOME=" in ran.err
 
 
-@pytest.mark.processes
+@pytest.mark.long
 def test_a_host_name_that_is_invalid_in_a_certificate_is_a_usage_error(sh: Sh) -> None:
     ran = sh(f"{UP} --tls --advertise kafka_1")
     assert (ran.code, "a certificate cannot have the name kafka_1" in ran.err) == (2, True), ran.err

@@ -65,6 +65,7 @@ def test_failed_starts_leave_kept_data_and_events(shell: Shell) -> None:
     assert not state_dir.layout().coordination_dir.exists()
 
 
+@pytest.mark.long
 def test_data_of_a_crashed_cluster_can_be_reopened_also_after_another_start(shell: Shell) -> None:
     place = state_dir.layout()
     shell(f"{UP} -n 1")

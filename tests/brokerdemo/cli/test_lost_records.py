@@ -37,6 +37,7 @@ def test_an_unclean_election_and_a_deleted_disk_name_the_offsets(cli: Cli) -> No
     assert "demo/0 offsets 0 to 1" in cli("restart 2 --clean", COLUMNS="200").err
 
 
+@pytest.mark.long
 def test_an_unclean_election_that_fails_in_part_names_what_it_has_done(cli: Cli) -> None:
     assert cli("up -d -n 2 --load 0 --base-port auto --topic demo:1:2 --topic solo:2:1 --session-timeout 20s").code == 0
     assert [cli(line).code for line in ("kill 2", "kill 1", "restart 2")] == [0, 5, 5]

@@ -125,7 +125,7 @@ def test_pause_coordination_says_that_no_partition_takes_writes(cli: Cli) -> Non
     assert "DETECTED" not in paused.err
 
 
-@pytest.mark.processes
+@pytest.mark.long
 def test_a_reassignment_waits_for_a_broker_whose_pause_has_a_timer(cli: Cli, tmp_path: Path) -> None:
     assert cli("up -d -n 3 --load 0 --base-port auto --topic demo:1:2").code == 0
     (spare,) = {1, 2, 3} - set(cli("status --json").json["topics"][0]["partitions"][0]["replicas"])

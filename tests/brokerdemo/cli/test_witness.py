@@ -48,7 +48,7 @@ def test_the_witness_has_a_check_for_every_type_of_statement() -> None:
     "commands",
     [
         ["cut 1 clients", "kill 1", "kill 2"],
-        ["restart 1,2 --rolling --down-for 2s &", "kill 3"],
+        pytest.param(["restart 1,2 --rolling --down-for 2s &", "kill 3"], marks=pytest.mark.long),
         pytest.param(["kill 3", "restart 1,2 --rolling --new-port", "!signal 1 STOP"], marks=pytest.mark.long),
         pytest.param(["pause controller --for 3s --no-wait", "restart all --rolling"], marks=pytest.mark.long),
         pytest.param(["kill 3", "remove 2", "restart dead", "add"], marks=pytest.mark.long),

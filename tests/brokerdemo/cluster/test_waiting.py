@@ -161,7 +161,7 @@ def fails_at_once(cluster, verb, **arguments):
     return caught.value
 
 
-@pytest.mark.processes
+@pytest.mark.long
 def test_no_command_waits_for_what_cannot_happen_and_its_hint_works(up):
     cluster = up(brokers=2, topics=(TopicSpec(name="t", partitions=1, rf=2),), session_timeout_ms=LONG_TIMEOUT_MS)
     began_s = time.monotonic()

@@ -63,6 +63,7 @@ def test_every_figure_is_that_of_the_timeline_in_a_recorded_sequence(name):
     assert differing_figures(recording.values, recording.model) == []
 
 
+@pytest.mark.long
 def test_a_restart_and_a_kill_during_it_share_their_table_and_their_answers(live, page):
     restart_with_a_kill(live)
     assert "Restart" not in live.show(3_600)  # it would name only the brokers since the kill

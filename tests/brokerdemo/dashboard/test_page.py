@@ -145,6 +145,7 @@ def test_the_shared_view_is_live_and_has_no_button_for_a_command(page: Any, dash
     assert serious(page, "light") == []
 
 
+@pytest.mark.long
 def test_each_button_gives_its_command(page: Any, dashboard: Dashboard) -> None:
     page.route("**/commands", lambda route: route.fulfill(json={}))
     page.goto(dashboard.url)
@@ -197,6 +198,7 @@ def _restart_broker_2(dashboard: Dashboard) -> Iterator[None]:
     dashboard.cluster.call("restart", targets="2")
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("_restart_broker_2")
 def test_kill_a_broker_and_see_it_in_slow_motion(page: Any, dashboard: Dashboard, tmp_path: Path) -> None:
     from playwright.sync_api import expect

@@ -72,6 +72,7 @@ def test_a_new_controller_is_notified_of_master_and_a_new_fault_removes_the_arro
     assert "notified 4" not in Recording(log.events).values
 
 
+@pytest.mark.long
 def test_a_replay_enlarges_the_partition_that_loses_records(page, tmp_path):
     lost = ["5", "6", "7", "8"]
     draw(page, lost_records(), tmp_path)
@@ -156,6 +157,7 @@ def test_a_button_kills_a_broker_and_then_restarts_it(page):
     assert live.commands == [("kill", 1), ("restart", 1)]
 
 
+@pytest.mark.long
 def test_an_automatic_replay_goes_on_with_the_reassignment_that_it_has_hidden(page):
     live = LivePage(page)
     dead_broker(live)

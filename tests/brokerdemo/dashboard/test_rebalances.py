@@ -27,6 +27,7 @@ def consumer_cell(page):
     return [text for text in texts(page, "td.consumer > :visible:not(.lag)") if text]
 
 
+@pytest.mark.long
 def test_a_dead_consumer_has_a_countdown_and_its_successor_reads_records_again(page):
     live, both = LivePage(page), {"x": {}, "y": {}}
     assert poll(live, -50, both, {"x": LIVE, "y": LIVE}) == ""

@@ -261,6 +261,7 @@ def test_the_headlines_tell_of_a_reassignment(lesson, page):
     assert not re.search("prober|not writable|under-replicated", lesson.headlines())
 
 
+@pytest.mark.long
 def test_a_loss_with_acks_1(lesson, page, tmp_path):
     page.emulate_media(reduced_motion="reduce")  # a replay that starts by itself would hide the outcome
     with lesson.producing("1"):

@@ -28,6 +28,7 @@ def test_the_live_view_shows_each_step_and_nothing_of_a_crash(page):
     assert page.evaluate(ARROWS) == [["handover", 1, 2]]
 
 
+@pytest.mark.long
 def test_a_rolling_restart_is_replayed_by_itself_after_its_last_broker(page):
     live = LivePage(page)
     for ms in (*restart(live, 0, 1, successor=2), next(second := restart(live, 500, 2, successor=3))):

@@ -147,7 +147,7 @@ async def exclusively(zk, buy):
 """
 
 
-@pytest.mark.processes
+@pytest.mark.long
 def test_a_polling_lock_with_a_short_session_of_its_own_passes(tmp_path: Path) -> None:
     (file := tmp_path / "lock.py").write_text(POLLING_LOCK)
     verdict = judge.check(LOCK, 1, file=file, output=tmp_path / "output")

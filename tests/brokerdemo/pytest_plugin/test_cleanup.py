@@ -313,6 +313,7 @@ def test_gets_another_cluster(brokers):
 """
 
 
+@pytest.mark.long
 def test_brokers_keep_leaves_the_failed_cluster_as_it_is_and_names_all_under_xdist(project, run_command):
     (project / "pyproject.toml").write_text("")
     (project / "test_shop.py").write_text(KEPT)

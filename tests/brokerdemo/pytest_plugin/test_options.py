@@ -361,7 +361,7 @@ def test_wrong_argument(brokers):
 """
 
 
-@pytest.mark.processes
+@pytest.mark.long
 def test_the_arguments_of_the_explore_marker_take_effect_and_a_test_fails_without_evidence(project: Path) -> None:
     (project / "pyproject.toml").write_text("")
     (project / "test_arguments.py").write_text(EXPLORE_ARGUMENTS)

@@ -44,6 +44,7 @@ def test_a_new_broker(brokers):
 """
 
 
+@pytest.mark.long
 @pytest.mark.brokers(n=3, session_timeout="8s", topics={"payments": (1, 3)}, settings={"message.max.bytes": "50000"})
 def test_only_a_dedicated_cluster_loses_the_changes_of_other_clients(brokers, project):
     (project / "pyproject.toml").write_text("[tool.pytest.ini_options]\nbrokers_isolate = false\n")

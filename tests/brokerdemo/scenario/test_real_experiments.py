@@ -110,6 +110,7 @@ async def mine(cluster):
 """
 
 
+@pytest.mark.long
 def test_a_soak_names_a_fault_that_no_threshold_can_select(tmp_path, home):  # noqa: F811
     (tmp_path / "mine.py").write_text(RESTART)
     with command(home, tmp_path, "mine.py", "--for", "1s", "--out", "out") as process:

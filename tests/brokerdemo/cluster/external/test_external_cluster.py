@@ -149,7 +149,7 @@ def test_a_soak_on_an_external_cluster_is_one_drill(elsewhere, capfd):
     assert len(found["runs"]) > 1
 
 
-@pytest.mark.processes
+@pytest.mark.long
 def test_a_rolling_restart_with_a_controlled_shutdown(elsewhere, capfd):
     _, options = elsewhere
     code, found = run(capfd, options | {"stop": options["kill"] + " -s TERM --no-wait &"}, "rolling_restart")
@@ -406,7 +406,7 @@ def drill(tmp_path, options, ending, *flags):
     return subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
 
 
-@pytest.mark.processes
+@pytest.mark.long
 def test_a_run_is_judged_on_its_own_topics_with_their_own_min_isr(elsewhere, tmp_path):
     client, options = elsewhere
     client.call("topics_create", name="scratch", partitions=3, rf=1)
@@ -495,7 +495,7 @@ def test_a_second_interruption_ends_the_wait_and_names_the_broker(elsewhere, tmp
     assert "with 2 for {broker}" in json.loads((tmp_path / "out/result.json").read_text())["not_restored"]
 
 
-@pytest.mark.processes
+@pytest.mark.long
 def test_a_drill_waits_for_one_with_another_state_directory(elsewhere, tmp_path):
     client, options = elsewhere
     home = os.environ["BROKERDEMO_HOME"]
