@@ -9,7 +9,7 @@ from brokerdemo.common.errors import Code, cause
 from brokerdemo.common.visible_text import visible_lines
 from brokerdemo.pytest_plugin import on_demand, summary
 from brokerdemo.pytest_plugin.requested_by_name import has_cluster
-from brokerdemo.pytest_plugin.session import ACCEPTED, CRASHES, IN_USE, VARIANT, ZOOKEEPER_IN_USE
+from brokerdemo.pytest_plugin.session import ACCEPTED, IN_USE, VARIANT, ZOOKEEPER_IN_USE
 from brokerdemo.testing.harness.observation import idle_calls
 
 # --- scenarios as tests
@@ -67,7 +67,7 @@ def _impossible_is_skipped(item: pytest.Item) -> Generator[None, object, object]
 def pytest_runtest_makereport(
     item: pytest.Item, call: pytest.CallInfo[None]
 ) -> Generator[None, pytest.TestReport, pytest.TestReport]:
-    """Add the `brokers` section to a failed test before its cluster is healed, and warn of crashes in a passed one."""
+    """Add the `brokers` section to a failed test before its cluster is healed."""
     report = yield
     # `item.funcargs` lacks the cluster if a fixture that depends on it has failed, such as one that starts a service.
     cluster = item.stash.get(IN_USE, None)
@@ -81,13 +81,6 @@ def pytest_runtest_makereport(
         )
     if cluster is None and has_cluster(item, "session_brokers"):
         cluster = item.session.stash.get(IN_USE, None)
-    if cluster is not None and call.when == "call":
-        brokers = cluster.brokers
-        crashes = [crash for service in brokers.services for crash in service._take_crashes()]
-        item.stash[CRASHES] = crashes
-        if report.passed and not item.stash.get(VARIANT, ""):  # the marker `explore` judges those at a fault
-            for crash in crashes:
-                summary.warn_of_test(item, f"a service crashed during this test: {crash}")
     if report.failed and cluster is not None:
         kept = f"\n{summary.kept(cluster.brokers.name)}" if item.config.getoption("--brokers-keep") else ""
         _add_report(

@@ -104,8 +104,10 @@ class Lifecycle:
 
     def unmet(self) -> list[tuple[str, str]]:
         """Return the name and the sentence of each finding about something that the test has asked for in vain."""
+        accepted = {name for service in self.brokers.services for name in service._accepted}
         with suppress(ClusterError, OSError):  # the cleanup reports what has happened to the supervisor
-            return self._run(unmet.findings, self._aio, self.test_start.seq)
+            found = self._run(unmet.findings, self._aio, self.test_start.seq)
+            return [(name, sentence) for name, sentence in found if name not in accepted]
         return []
 
     def explain(self, test: str, reports: Path, failure: str = "") -> str:

@@ -14,8 +14,6 @@ ZOOKEEPER_IN_USE: pytest.StashKey[ZooKeeper] = pytest.StashKey()
 """The coordination service of a test."""
 ACCEPTED = pytest.StashKey[frozenset[str]]()
 """The findings that a test accepts. Only a test that uses a cluster or a coordination service has this key."""
-CRASHES = pytest.StashKey[list[str]]()
-"""A description of each crash of a service in the body of a test."""
 RUN: pytest.StashKey[Run] = pytest.StashKey()
 """The current run of a test under the `explore` marker."""
 VARIANT = pytest.StashKey[str]()

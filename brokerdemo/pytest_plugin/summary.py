@@ -1,7 +1,6 @@
 """The lines that the plugin adds to the end of pytest's output, also from xdist workers."""
 
 import sys
-import warnings
 from collections.abc import Generator
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any
@@ -43,17 +42,6 @@ def fail_teardown(config: pytest.Config, text: str) -> None:
     if not config.stash.get(_INTERRUPTED, False):
         raise pytest.fail.Exception(text, pytrace=False) from None
     warn_now(config, text)
-
-
-def warn_of_test(item: pytest.Item, text: str) -> None:
-    """Add a warning about a test to pytest's summary. The test has already passed, so `-W error` only shows it."""
-    try:
-        item.warn(pytest.PytestWarning(visible_lines(text)))
-    except pytest.PytestWarning as warning:
-        message = warnings.WarningMessage(warning, type(warning), str(item.path), (item.location[1] or 0) + 1)
-        item.ihook.pytest_warning_recorded.call_historic(
-            kwargs={"warning_message": message, "when": "runtest", "nodeid": item.nodeid, "location": None}
-        )
 
 
 def uncaptured(config: pytest.Config) -> AbstractContextManager[object]:

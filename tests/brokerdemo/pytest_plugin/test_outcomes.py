@@ -11,7 +11,7 @@ import asyncio
 import contextlib
 
 import pytest
-from confluent_kafka import Consumer, Producer, TopicPartition
+from confluent_kafka import Consumer, KafkaException, Producer, ShareConsumer, TopicPartition
 from kazoo.client import KazooClient
 
 
@@ -75,6 +75,17 @@ def test_a_group(brokers, group):
     consumer.close()
 
 
+@pytest.mark.parametrize("accept", ["crashed", "rejected"])
+def test_a_share_group(brokers, accept):
+    brokers.service(["sleep", "60"], accept=accept)
+    consumer = ShareConsumer({"bootstrap.servers": brokers.bootstrap, "group.id": accept})
+    consumer.subscribe(["demo"])
+    with contextlib.suppress(KafkaException):
+        consumer.poll(20)
+    consumer.close()
+    brokers.event("share_group_rejected")
+
+
 def test_no_with_for_zookeeper(zookeeper):
     zookeeper.on("create").drop_reply()
 
@@ -111,6 +122,7 @@ NOT_PASSED = {
     "a_client[end-shpo]": "no client with the id 'shpo'",
     "a_client[none-shpo]": "no client with the id 'shpo'",
     "a_group[shpo]": "the group 'shpo' has got settings",
+    "a_share_group[crashed]": "share group",
     "no_with_for_zookeeper": "calls `on` without `with`",
     "no_await_for_zookeeper": "calls `until_async` without `await`",
     "a_misspelt_marker": "has no argument 'coordinaton'",
