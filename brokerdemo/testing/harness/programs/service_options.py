@@ -4,6 +4,8 @@ The arguments of the fixtures and of the marker `explore`, the flags of the comm
 stores derive from these declarations. `ServiceSpec.parse` gives the values their meaning.
 """
 
+# ruff: noqa: UP037 - `Message` is quoted, so that reading the annotations for `--help` does not import the judge
+
 from collections.abc import Callable, Iterable, Sequence
 from typing import Annotated, NamedTuple, TypedDict
 
@@ -40,7 +42,7 @@ class _OfEveryTool(TypedDict, total=False):
     """The output topic, or a list of topics that each need an output for every input. `"invoices,rejected"` accepts an
     output in either topic."""
     id_of: Annotated[
-        str | Sequence[str] | Callable[[Message], object],
+        str | Sequence[str] | Callable[["Message"], object],
         Flag("--id", "[TOPIC=]PLACE", MATCHING, "A record's id: key, value, header:NAME or field:PATH.", ()),
     ]
     """A function that returns the id of an input or an output, which is compared as text. None means that an input
@@ -49,7 +51,7 @@ class _OfEveryTool(TypedDict, total=False):
     id_field: Annotated[str, Flag("--id-field", "NAME", MATCHING, "JSON field that links an output to its input.")]
     """The JSON field that links an output to its input. Inferred by default."""
     decode: Annotated[
-        str | Callable[[Message], object],
+        str | Callable[["Message"], object],
         Flag("--decode", "COMMAND", MATCHING, "Command that turns a record's value into text."),
     ]
     """Turns the value of each input and output into text, or into data that is treated as JSON."""
@@ -86,7 +88,7 @@ class DrivenOptions(_OfEveryTool, total=False, closed=True):
     ]
     """Turns the value of each input into the bytes to write. A command gets it on stdin."""
     check: Annotated[
-        str | Callable[[list[bytes]], object] | Callable[[list[Message], list[Message]], object],
+        str | Callable[[list[bytes]], object] | Callable[[list["Message"], list["Message"]], object],
         Flag("--check", "COMMAND", VERDICT, "Command that verifies a run (exit 0 = ok)."),
     ]
     """Verifies the service's effects after it has stopped. A function fails by raising an exception or returning False.
