@@ -153,10 +153,6 @@ class Service:
         failures, self._failures = self._failures, []
         return [failure for failure in failures if failure.name not in self._accepted]
 
-    def _take_crashes(self) -> list[str]:
-        """Return a description of each crash that `_take_failures` has not returned yet."""
-        return [failure.text for failure in self._take_failures() if failure.name == CRASHED]
-
     def _describe(self) -> list[str]:
         """Return the lines for a failure report: the state of the service, and the end of its output."""
         exit_code = self._poll()
