@@ -4,7 +4,7 @@ import json
 import os
 from collections.abc import Callable
 from contextlib import suppress
-from functools import partial
+from dataclasses import replace
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -12,25 +12,26 @@ from brokerdemo.cluster.external import drill_report, notices
 from brokerdemo.cluster.external.requirements import START_OPTIONS
 from brokerdemo.common.errors import ClusterError, Code, cause
 from brokerdemo.common.plurals import plural
+from brokerdemo.kafka.client import real_time as time
 from brokerdemo.kafka.client.connection import ON_THROTTLE
-from brokerdemo.testing.certify.check import has_seen_outputs
+from brokerdemo.testing.certify.check import needs_outputs
 from brokerdemo.testing.certify.control import Controls, opened
-from brokerdemo.testing.certify.counting_judge import CountingJudge
-from brokerdemo.testing.certify.decision import decide
+from brokerdemo.testing.certify.counting_driver import CountingDriver
 from brokerdemo.testing.certify.deployment import Deployment, deployed
-from brokerdemo.testing.certify.judge import Judge
 from brokerdemo.testing.certify.options import CertifyOptions
 from brokerdemo.testing.certify.outcome import CHECK, Outcome
-from brokerdemo.testing.certify.pending import leave_undecided
 from brokerdemo.testing.certify.progress import Progress
 from brokerdemo.testing.certify.report import DRILL_FILE, LOST_FILE
-from brokerdemo.testing.certify.request_judge import RequestJudge
+from brokerdemo.testing.certify.request_driver import RequestDriver
 from brokerdemo.testing.certify.run import Run
+from brokerdemo.testing.harness.clients.request_log_reader import judged
 from brokerdemo.testing.harness.control.cluster import Cluster
 from brokerdemo.testing.harness.observation.waiting import run_in_real_time
 from brokerdemo.testing.harness.programs.record_files import save_records
 from brokerdemo.testing.harness.programs.run_variables import RunVariables
+from brokerdemo.testing.judge.fates import Kind
 from brokerdemo.testing.judge.matching import UnknownFieldError
+from brokerdemo.testing.judge.observation import Observation
 from coordination.exception_groups import first_leaf
 
 SCHEMA = "brokerdemo.certification/1"
@@ -77,9 +78,9 @@ def certify_on(
         with TemporaryDirectory(prefix="certify-", ignore_cleanup_errors=True) as scratch:
             # This copies the service's files, so it must happen before the service first runs.
             controls = Controls(Path(scratch)) if options.is_counted else None
-            deployment, judge = run_in_real_time(certification.run_faults, cluster, variables)
-            if controls and isinstance(judge, CountingJudge):
-                certification.decide(deployment, judge, controls)
+            undecided = run_in_real_time(certification.run_faults, cluster, variables)
+            if controls and undecided:
+                certification.decide(*undecided, controls)
     except (BaseExceptionGroup, UnknownFieldError) as raised:
         if isinstance(error := first_leaf(raised), UnknownFieldError):
             do = f"correct {options.service.written('--id-field', 'id_field=')}, or leave it out"
@@ -102,16 +103,21 @@ class _Certification:
         self._reported = 0
         self._is_throttled = False
 
-    async def run_faults(self, cluster: Cluster, variables: RunVariables) -> tuple[Deployment, Judge]:
-        """Feed the program, take it through the faults and the check, and stop it."""
+    async def run_faults(
+        self, cluster: Cluster, variables: RunVariables
+    ) -> tuple[Deployment, CountingDriver, Observation] | None:
+        """Feed the program, take it through the faults and the check, and stop it. Return a run that is undecided."""
         ON_THROTTLE.set(self._note_throttle)
         deploying = deployed(cluster, self._options, self._directory, variables, self._progress)
         async with deploying as (deployment, nursery):
-            judge = CountingJudge(deployment) if self._options.is_counted else RequestJudge(deployment)
+            driver = CountingDriver(deployment) if self._options.is_counted else RequestDriver(deployment)
             if self._options.feed_per_s:
                 nursery.start_soon(deployment.feed)
-            await Run(deployment, judge).run(self._add)
-        return deployment, judge
+            await Run(deployment, driver).run(self._add)
+            undecided = None
+            if isinstance(driver, CountingDriver) and not all(outcome.is_final for outcome in self.outcomes):
+                undecided = deployment, driver, replace(await driver.observe(time.monotonic_ns()), is_finished=True)
+        return undecided
 
     def _note_throttle(self, throttle_ms: int) -> None:
         self._is_throttled = self._options.cluster.has_quotas
@@ -119,29 +125,36 @@ class _Certification:
     def _add(self, outcome: Outcome) -> None:
         outcome.feeding.is_throttled = self._is_throttled
         self.outcomes.append(outcome)
-        if outcome.decision.awaits_control:
-            missing = len(outcome.count.missing) if outcome.count else 0
-            so_far = f", and {plural(missing, 'input has', 'inputs have')} no output so far" if missing else ""
+        if not outcome.is_final:
+            missing = {
+                fate.record for fate in outcome.fates if fate.trace.lacks_output and fate.kind is not Kind.OMITTED
+            }
+            so_far = f", and {plural(len(missing), 'input has', 'inputs have')} no output so far" if missing else ""
             self._progress.say(f"{outcome.fault} is over{so_far}; its row follows after the last fault")
-        # The rows keep their order, so one that awaits its control holds back all later ones.
-        if not any(earlier.decision.awaits_control for earlier in self.outcomes):
+        # The rows keep their order, so one that is not final holds back all later ones.
+        if all(earlier.is_final for earlier in self.outcomes):
             self.report_rest()
 
-    def decide(self, deployment: Deployment, judge: CountingJudge, controls: Controls) -> None:
-        """Decide the outcomes that await a control, and save the records that are lost."""
-        if not any(outcome.decision.awaits_control for outcome in self.outcomes):
-            return
-        is_checked = self.outcomes[-1].fault == CHECK and has_seen_outputs(deployment)
-        run = judge.observed()
-        decide(run, partial(controls.run, deployment), is_checked=is_checked)
+    def decide(self, deployment: Deployment, driver: CountingDriver, run: Observation, controls: Controls) -> None:
+        """Make the controls that the judge asks for, and save the records that are lost."""
+        service = driver.describe_service()
+        while (findings := judged(run, service)).needs:
+            run = replace(run, controls=[*run.controls, controls.run(deployment, driver, findings.needs)])
+        driver.present(findings, is_final=True)
+        unknown = [
+            outcome for outcome in self.outcomes if outcome.findings.doubt() != outcome.findings.doubt(is_checked=True)
+        ]
+        has_passed_check = self.outcomes[-1].fault == CHECK and not self.outcomes[-1].check_failure
+        if unknown and has_passed_check and run_in_real_time(needs_outputs, deployment):
+            for outcome in unknown:
+                outcome.is_checked = True
         if lost := [record for outcome in self.outcomes for record in outcome.lost_records]:
             save_records(map(deployment.identifiers.decoded, lost), self._directory / LOST_FILE)
 
     def report_rest(self) -> None:
-        """Report the outcomes that have been held back. One that still awaits its control is not judged."""
+        """Report the outcomes that have been held back. One that is still not final is not judged."""
         for outcome in self.outcomes[self._reported :]:
-            if outcome.decision.awaits_control:
-                leave_undecided(outcome, "the run has ended before its control")
+            outcome.advice = outcome.advise(outcome.findings)
             self._reported += 1
             self._notify(outcome)
             self._progress.note_output()

@@ -10,12 +10,12 @@ from brokerdemo.testing.judge.identifiers import Message
 _OUTPUTS_FILE = "outputs.ndjson"
 
 
-def has_seen_outputs(deployment: Deployment) -> bool:
-    """Return whether the check has read the outputs. One that reads only a database says nothing about them."""
-    if callable(check := deployment.options.check):
-        return gets_outputs(check)
-    # A file system that is mounted with `noatime` does not show a read, so naming the variable counts too.
-    return "BROKERDEMO_OUTPUTS" in check or (deployment.directory / _OUTPUTS_FILE).stat().st_atime > 0
+async def needs_outputs(deployment: Deployment) -> bool:
+    """Return whether a check that has passed judges the outputs: it fails without them, and then passes with them."""
+    if callable(check := deployment.options.check) and not gets_outputs(check):
+        return False
+    deployment.progress.say("the check runs again without the outputs, to show that it judges them")
+    return bool(await failure_of_check(deployment, has_outputs=False)) and not await failure_of_check(deployment)
 
 
 def gets_outputs(check: Callable[..., object]) -> bool:
@@ -29,13 +29,12 @@ def gets_outputs(check: Callable[..., object]) -> bool:
     return False
 
 
-async def failure_of_check(deployment: Deployment) -> str:
+async def failure_of_check(deployment: Deployment, *, has_outputs: bool = True) -> str:
     """Run the check on a program that has been stopped. Return why it failed, or ""."""
     check, traffic, fed = deployment.options.check, deployment.traffic, deployment.feeder.accepted
     if callable(check) and not gets_outputs(check):
         return await failure_of(check, list(map(deployment.options.service.line, fed)))
-    await traffic.read_to_end()
-    inputs, outputs = traffic.all_inputs, list(traffic.outputs_ns)
+    inputs, outputs = traffic.all_inputs, list(traffic.outputs_ns) if has_outputs else []
     if callable(check):
         return await failure_of(check, list(map(Message._of, inputs)), list(map(Message._of, outputs)))
     decoded = deployment.identifiers.decoded

@@ -1,10 +1,11 @@
 """Runs a control: a new instance of the service gets the inputs of the run again, on a new cluster without faults."""
 
 import os
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Hashable, Iterable, Sequence
 from contextlib import AbstractContextManager, asynccontextmanager
 from dataclasses import replace
 from functools import partial
+from itertools import chain
 from pathlib import Path
 
 import trio
@@ -15,16 +16,19 @@ from brokerdemo.cluster.external.supervisor import Needs
 from brokerdemo.common.durations import NS_PER_S
 from brokerdemo.common.errors import ClusterError, cause
 from brokerdemo.kafka.record_batch import Record
+from brokerdemo.testing.certify.counting_driver import CountingDriver
 from brokerdemo.testing.certify.deployment import QUIET_S, Deployment, deployed
 from brokerdemo.testing.certify.initial_state import InitialState
 from brokerdemo.testing.certify.options import CertifyOptions
-from brokerdemo.testing.certify.stages import Control, Plan
 from brokerdemo.testing.harness.control.cluster import Cluster
 from brokerdemo.testing.harness.control.cluster_spec import ClusterSpec, open_cluster
 from brokerdemo.testing.harness.observation.topic_reader import connected
 from brokerdemo.testing.harness.observation.waiting import run_in_real_time
 from brokerdemo.testing.harness.programs.feed import open_writer
+from brokerdemo.testing.judge.content import masked
+from brokerdemo.testing.judge.findings import ControlPlan
 from brokerdemo.testing.judge.matching import TopicRecord
+from brokerdemo.testing.judge.observation import BASELINE, Control
 from coordination.exception_groups import first_leaf
 
 RETRY_S = 0.5
@@ -51,7 +55,7 @@ class Controls:
         self._initial_state = InitialState(scratch)
         self._started = 0
 
-    def run(self, original: Deployment, plan: Plan) -> Control:
+    def run(self, original: Deployment, driver: CountingDriver, plan: ControlPlan) -> Control:
         """Give a new instance the inputs that the `original` one has had."""
         self._started += 1
         name = f"control-{self._started}"
@@ -68,7 +72,7 @@ class Controls:
             await cluster.configure("cluster", {"group.initial.rebalance.delay.ms": "0"})
             variables = original.variables.renamed()
             async with deployed(cluster, options, directory, variables, progress, workspace) as (instance, _):
-                return await _Replay(original, instance, plan).run()
+                return await _Replay(original, driver, instance, plan).run()
 
         try:
             with opened(options, f"certify-{os.getpid()}-{self._started}") as cluster:
@@ -93,8 +97,10 @@ def _local_options(original: Deployment) -> CertifyOptions:
 class _Replay:
     """One control on a cluster that is up."""
 
-    def __init__(self, original: Deployment, deployment: Deployment, plan: Plan) -> None:
+    def __init__(self, original: Deployment, driver: CountingDriver, deployment: Deployment, plan: ControlPlan) -> None:
         self._original = original
+        self._ledger = driver.ledger
+        self._stages = driver.inputs_by_stage if plan.is_staged else [list(chain(*driver.inputs_by_stage))]
         self._deployment = deployment
         self._plan = plan
 
@@ -108,18 +114,23 @@ class _Replay:
             return Control([], self._exit() or "the new instance read nothing")
         is_patient = self._original.may_write_after_commit
         async with self._sender() as send:
-            for stage, inputs in enumerate(plan.stages):
+            for stage, inputs in enumerate(self._stages):
                 deployment.progress.activity = "feeding the new instance"
                 await send([record for record in inputs if not self._was_skipped(record)])
                 await traffic.read_to_end()
-                quiet_s = deployment.late_output_s if is_patient and stage == len(plan.stages) - 1 else QUIET_S
-                await deployment.settle(quiet_s, partial(self._is_done, stage))
+                is_last, is_done = stage == len(self._stages) - 1, partial(self._is_done, stage)
+                await deployment.settle(deployment.late_output_s if is_patient and is_last else QUIET_S, is_done)
+                if is_last:
+                    await deployment.drain_relays(is_done)
                 if failure := self._exit():
                     return Control([], failure)
                 outputs.append(list(traffic.outputs_ns))
-                if not is_patient and plan.is_futile(stage, outputs[-1]):
+                is_futile = (
+                    not outputs[-1] if plan.awaited is None else not plan.awaited.isdisjoint(self._unanswered(stage))
+                )
+                if is_futile and not is_patient:
                     break
-        if not plan.ends_with_sigterm:
+        if not plan.undecided:  # after SIGKILL, Kafka Streams with exactly-once discards its local state
             await program.kill()
             return Control(outputs)
         await program.stop(deployment.stop_within_s)
@@ -127,10 +138,27 @@ class _Replay:
         # What the service writes as it shuts down counts for the last stage.
         return Control([*outputs[:-1], list(traffic.outputs_ns)])
 
+    def _unanswered(self, stage: int) -> set[TopicRecord]:
+        """Return the inputs up to the end of a stage that have no output so far."""
+        outputs, fed = list(self._deployment.traffic.outputs_ns), set(chain(*self._stages[: stage + 1]))
+        return fed.intersection(chain.from_iterable(ties.unanswered_among(outputs) for ties in self._ledger.ties))
+
     def _is_done(self, stage: int) -> bool:
-        traffic, plan = self._deployment.traffic, self._plan
-        outputs = list(traffic.outputs_ns)
-        return plan.is_complete(stage, outputs) or (traffic.has_committed_all and plan.is_enough(stage, outputs))
+        """Return whether no further output is to be expected in a stage."""
+        plan, traffic, unanswered = self._plan, self._deployment.traffic, self._unanswered(stage)
+        if plan.awaited is not None:
+            is_last = stage == len(self._stages) - 1
+            return unanswered.isdisjoint(plan.awaited | plan.undecided if is_last else plan.awaited)
+        if not unanswered or not traffic.has_committed_all:
+            return not unanswered
+        drained_ns = self._ledger.stages[BASELINE + stage].drained_ns
+        in_run = [record for record, t_ns in self._ledger.outputs_ns.items() if t_ns <= drained_ns]
+        has_keys = all(record.key for record in traffic.outputs_ns)
+        return has_keys and self._last_values(traffic.outputs_ns) == self._last_values(in_run)
+
+    def _last_values(self, outputs: Iterable[TopicRecord]) -> dict[Hashable, Hashable]:
+        lasts = {(record.topic, record.key): record for record in outputs}
+        return {key: masked(self._original.identifiers.readable(record)) for key, record in lasts.items()}
 
     def _exit(self) -> str:
         code = self._deployment.program.exit_code

@@ -3,14 +3,14 @@
 import re
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
-from dataclasses import replace
-from functools import cache
+from functools import cache, partial
 from pathlib import Path
 
 import trio
 
 from brokerdemo.cluster.external.requirements import FILES, REQUEST_LOGS
 from brokerdemo.common.durations import NS_PER_S, format_ms
+from brokerdemo.common.plurals import listed
 from brokerdemo.kafka.client import real_time as time
 from brokerdemo.kafka.client.admin import AdminClient, connected
 from brokerdemo.kafka.client.client_config import parse_bootstrap
@@ -28,6 +28,7 @@ from brokerdemo.testing.harness.programs.rejections import RejectionWatch
 from brokerdemo.testing.harness.programs.run_variables import RunVariables
 from brokerdemo.testing.harness.programs.service_runner import ServiceRunner, Workspace
 from brokerdemo.testing.harness.programs.service_spec import DELIVERED
+from brokerdemo.testing.judge.custody import relay_topics
 from brokerdemo.testing.judge.matching import TopicRecord
 
 WITHIN_S = 60.0
@@ -69,11 +70,9 @@ class Deployment:
         self.identifiers = options.service.identifiers(lambda: feeder.numbers)
         self.index_of = cache(self._index_of)
         """Returns the index of an input in the feed, or None if that is unknown."""
-        expect = options.expect
-        if options.is_counted:
-            expect = tuple(replace(expectation, new_matcher=self.identifiers.matcher) for expectation in expect)
+        by_requests = options.service.for_judge(() if options.is_counted else options.expect)
         self.logs = request_log_reader.RequestLogs(
-            cluster, expect, start_ns=time.monotonic_ns(), copy=directory / "requests.ndjson"
+            cluster, by_requests, start_ns=time.monotonic_ns(), copy=directory / "requests.ndjson"
         )
         self.history = self.logs.history
         self.runner = ServiceRunner(
@@ -154,13 +153,8 @@ class Deployment:
 
     @property
     def relay_topics(self) -> set[str]:
-        """The topics from which the service can finish an input after a crash, although it has committed that input.
-
-        These are the topics that it both writes and reads, such as those for retries, and Kafka Streams' changelogs.
-        """
-        service, history = self.options.service, self.history
-        written = {topic for topic, _ in history.writes.partitions} - {*service.output_topics}
-        return {topic for topic in written if topic in history.reads.topics or topic.endswith("-changelog")}
+        """The topics from which the service can finish an input after a crash, although it has committed that input."""
+        return relay_topics(self.history) - {*self.options.service.reads, *self.options.service.output_topics}
 
     @property
     def may_write_after_commit(self) -> bool:
@@ -184,11 +178,6 @@ class Deployment:
         # The user's feed has written this record, so look for its `{n}`, which has six digits.
         numbers = map(int, re.findall(rb"\d{6}", b"%b %b" % (readable.key or b"", readable.value or b"")))
         return next((number - FIRST_NUMBER for number in numbers if number in self.feeder.numbers), None)
-
-    def line_of(self, record: TopicRecord) -> int | None:
-        """Return the index of the line of the feed that an input was made from, or None if that is unknown."""
-        index = self.index_of(record)
-        return None if index is None else index % len(self.options.service.feed.templates)
 
     def _note_accepted(self, index: int, began_ns: int) -> None:
         if not self.options.counted_topic:  # a topic's records count when they can be read
@@ -231,6 +220,22 @@ class Deployment:
     async def _raise_if_rejected(self) -> None:
         if self.has_request_logs:
             await self._rejections.check(self.history.requests, self.program.excerpt, has_ended=not self.program.runs())
+
+    async def drain_relays(self, is_complete: Callable[[], bool] = lambda: False) -> None:
+        """Wait until the service has committed what it has put into its own topics, or has stopped making progress."""
+        reads = self.history.reads
+
+        def is_drained() -> bool:
+            return not self.history.uncommitted_in(self.relay_topics) or is_complete()
+
+        def has_advanced(since_ns: int) -> bool:
+            return is_drained() or reads.committed_ns > since_ns
+
+        with trio.move_on_after(SETTLE_S_MAX):
+            while not is_drained():
+                self.progress.activity = f"waiting for the service to finish {listed(sorted(self.relay_topics))}"
+                if not await self.until(partial(has_advanced, reads.committed_ns), self.within_s):
+                    return
 
     async def settle(self, quiet_s: float = QUIET_S, is_complete: Callable[[], bool] = lambda: False) -> None:
         """Wait until the service has committed all input and then written nothing for `quiet_s`, or `is_complete`.

@@ -42,7 +42,7 @@ class Used:
     inputs: tuple[TopicPartition, ...] = ()
     """The partitions that the program reads, except those in the same topic as `partition`."""
     other_outputs: tuple[TopicPartition, ...] = ()
-    """One partition of each further topic in `writes`."""
+    """One partition of each further topic in `writes`, and of each topic that the program writes and reads back."""
     last_read: TopicPartition | None = None
     """The partition from which the program last got a record, or None if it has read none."""
     transaction_coordinator: int = -1

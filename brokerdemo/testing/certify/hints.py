@@ -7,7 +7,7 @@ from brokerdemo.common.plurals import listed
 from brokerdemo.testing.certify.options import CertifyOptions
 from brokerdemo.testing.harness.programs.feed import FIRST_NUMBER, Feed
 from brokerdemo.testing.harness.programs.program import BOOTSTRAP, BOOTSTRAP_VARIABLE
-from brokerdemo.testing.harness.programs.run_variables import PORT_VARIABLE, RUN_VARIABLE
+from brokerdemo.testing.harness.programs.run_variables import PORT_VARIABLE
 from brokerdemo.testing.harness.programs.service_spec import DELIVERED, INPUT_PARTITIONS
 from brokerdemo.testing.judge.identifiers import IdPlaces, is_binary
 from brokerdemo.testing.judge.matching import TopicRecord, parts_of
@@ -50,25 +50,11 @@ def _number_them(options: CertifyOptions) -> str:
     return f"put {{n}} into the id of each record{among}"
 
 
-def on_undeclared_filter(options: CertifyOptions) -> str:
-    """Return what to do about a service that leaves some of our bare numbers without an output."""
-    declare = options.service.written("--filter", "filters=True")
-    feed = options.service.written("--feed-from", "records=")
-    return f"if it is meant to drop inputs, declare that with {declare}, or give it real records with {feed}"
-
-
 def on_slow_start(options: CertifyOptions, waited_s: float) -> str:
     """Return how to give a program more time to start."""
     minutes = ceil(3 * waited_s / 60)
     option = options.service.written(f"--within {minutes}m", f'within="{minutes}m"')
     return f"it may still be starting, and {option} gives it more time"
-
-
-def on_undecided_outputs(options: CertifyOptions) -> str:
-    """Return how to get a verdict on outputs that no control could judge."""
-    check = options.service.written("a --check that reads $BROKERDEMO_OUTPUTS", "check=lambda inputs, outputs: ...")
-    state = f"; if it keeps state outside its working directory, name that by ${RUN_VARIABLE}"
-    return f"assert the results with {check}" + ("" if RUN_VARIABLE in options.command else state)
 
 
 def on_unmatched_ids(options: CertifyOptions) -> str:

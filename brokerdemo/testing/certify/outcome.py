@@ -1,18 +1,20 @@
 """The result of one fault of a certification."""
 
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, field
-from enum import Enum, auto
+from dataclasses import dataclass, field, replace
 from typing import Any, Literal, NamedTuple
 
+from brokerdemo.common.durations import NS_PER_MS
 from brokerdemo.common.plurals import plural
 from brokerdemo.observe.junit import Case
-from brokerdemo.testing.certify.ledger import Count
-from brokerdemo.testing.judge.findings import RECORDS_IN_JSON, RECORDS_SHOWN, Findings
+from brokerdemo.testing.judge.fates import Fate, Kind
+from brokerdemo.testing.judge.findings import RECORDS_IN_JSON, Comparison, Findings
 from brokerdemo.testing.judge.identifiers import name_records
-from brokerdemo.testing.judge.matching import TopicRecord
+from brokerdemo.testing.judge.matching import RECORDS_SHOWN, TopicRecord
+from brokerdemo.testing.judge.observation import Stage
 from brokerdemo.testing.judge.suggestion import Advice
 from brokerdemo.testing.judge.verdict import Evidence, Verdict
+from brokerdemo.testing.judge.waits import Activity
 
 CHECK = "check"
 """The name of the outcome of `--check`, which follows those of the faults."""
@@ -27,13 +29,55 @@ _FAILURES = {
 """The words for each symptom of `judge/verdict.py` that a fault of `certify` can show."""
 
 
-class Missing(Enum):
-    """What the records in `Count.missing` are."""
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Count:
+    """The inputs of one fault, and what has become of them after the service has drained."""
 
-    INPUTS = auto()
-    OUTPUTS_OF_CONTROL = auto()
-    UNKNOWN = auto()
-    """The outputs were only counted, so nothing but the number of these records has a meaning."""
+    inputs: int
+    """The number of inputs that were stored in the input topic, or that the service has accepted."""
+    rejected: int = 0
+    """The number of inputs that the feed could not deliver. They need no output."""
+    outputs: int | None
+    """The number of records that the inputs have in the output topics, or None for a service without `writes`."""
+    missing: list[TopicRecord]
+    """The inputs that are lost, or the outputs of a control that the service has not written."""
+    duplicates: list[TopicRecord]
+    """The outputs that repeat an earlier one."""
+    longest_wait_ms: float | None
+    """The longest time from an input to its first output, or None if there was no output."""
+    matched: list[str]
+    """How the outputs were tied to their inputs."""
+    may_hide_loss: bool
+    """True if there are surplus outputs, and inputs that cannot be told apart."""
+    is_exact: bool = False
+    """True if each output names one input. Otherwise the outputs were counted, or compared with a control."""
+    without_output: int = 0
+    """The number of inputs that have no output of their own, and are not lost, such as those that a filter drops."""
+
+    def as_json(self) -> dict[str, Any]:
+        """Return the count with the names that a fault has in `certify --json`."""
+        return {
+            "inputs": self.inputs,
+            "rejected": self.rejected,
+            "outputs": self.outputs,
+            "lost": len(self.missing),
+            "gone": len(self.missing),
+            "gone_records": [record.as_json() for record in self.missing[:RECORDS_IN_JSON]],
+            "duplicates": len(self.duplicates),
+            "longest_wait_ms": self.longest_wait_ms,
+            "matched": self.matched,
+            "exact": self.is_exact,
+            "without_output": self.without_output,
+        }
+
+
+class Counted(NamedTuple):
+    """The stage of a fault whose outputs are counted."""
+
+    began_ns: int
+    stage: Stage
+    rejected: int
+    name_records: Callable[[Sequence[TopicRecord]], str]
 
 
 class Fed(NamedTuple):
@@ -68,155 +112,136 @@ class Conduct:
 
 
 @dataclass(slots=True)
-class Decision:
-    """What the count of a fault means, in the light of the controls."""
-
-    awaits_control: bool = False
-    """True until it is decided whether the missing outputs are lost, and whether the others are right."""
-    control: str = ""
-    """What the control has shown, or why there is none."""
-    missing_are: Missing = Missing.INPUTS
-    wrong_results: list[str] = field(default_factory=list)
-    """A description of each record whose value differs from the control's."""
-    omission: str = ""
-    """Which inputs of the whole run rightly have no output, in words."""
-    hint: str = ""
-    """How the user can get a verdict, or a more exact one."""
-
-
-@dataclass(slots=True)
-class Coverage:
-    """Which of the numbers of a fault are known, and what a pass says nothing about."""
-
-    shows_losses: bool = True
-    """False if nothing shows how many inputs are lost."""
-    shows_early_commits: bool = True
-    """False if commits cannot be paired with outputs."""
-    shows_duplicates: bool = True
-    """False if only the last value of each key was compared."""
-    is_only_counted: bool = False
-    """True if only the number of outputs is known to be right."""
-    is_left_to_check: bool = False
-    """True if the user's check has judged outputs that no control could."""
-    uncompared: str = ""
-    """The contents of the outputs that could not be compared with a control, and why."""
-
-
-@dataclass(slots=True)
 class Feeding:
     """How the program got its input."""
 
     fed: Fed | None = None
     """The inputs of a service that has no output topic."""
     per_s: float | None = None
+    hint: str = ""
+    """How to change the input or the outputs, if those cannot be matched exactly."""
     is_throttled: bool = False
     """True if a quota has so far throttled the client that feeds the program and reads its output."""
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False)
 class Outcome:
-    """What the program did in one fault, or the result of `--check`."""
+    """What the program did in one fault, or the result of `--check`. Its numbers are views of `findings`."""
 
     fault: str
     findings: Findings = field(default_factory=Findings)
-    count: Count | None = None
-    """The outputs of our input, if they were counted. The count then decides which inputs are lost."""
+    is_final: bool = True
+    """False while later outputs or a control can change the findings."""
+    is_checked: bool = False
+    """True if the user's check has judged the outputs on which the judge could not decide."""
+    shows_losses: bool = True
+    """False if the judge cannot see what the program has done with its input."""
+    counted: Counted | None = None
+    activity: Activity = field(default_factory=Activity)
     conduct: Conduct = field(default_factory=Conduct)
-    decision: Decision = field(default_factory=Decision)
-    coverage: Coverage = field(default_factory=Coverage)
     feeding: Feeding = field(default_factory=Feeding)
     check_failure: str = ""
     """The last output of `--check`, if that failed."""
     not_judged: str = ""
-    """The reason why there is no verdict for this fault, if any. A failure overrides it."""
+    """Why the fault has not tested the program, if so. A failure overrides it."""
     skipped: str = ""
     """Why the fault does not apply to this program."""
+    advise: Callable[[Findings], list[Advice]] = lambda findings: []
     advice: list[Advice] = field(default_factory=list)
     warnings: list[Advice] = field(default_factory=list)
     """The program's settings and requests so far that Apache Kafka would reject by default."""
-    counted_topics: frozenset[str] = frozenset()
-    """The input and output topics of `count`."""
-    name_records: Callable[[Sequence[TopicRecord]], str] = name_records
-    allows_duplicates: bool = True
-    accepted: frozenset[str] = frozenset()
 
     @property
-    def _gone(self) -> list[TopicRecord]:
-        """The records that are missing for good. If their number is unknown, these are only some of them."""
-        if self.count is None:
-            return self.findings.gone
-        failed = [*self.findings.lost, *self.findings.given_up]
-        if self.count.missing:  # a failed write and the input that it has left without an output count as one
-            failed = [batch for batch in self.findings.lost if batch.partition.topic not in self.counted_topics]
-        return [*self.count.missing, *(record for batch in failed for record in batch.named_records())]
+    def fates(self) -> list[Fate]:
+        """The fates of the inputs that were fed during this fault, once for each item of `writes`."""
+        counted, every = self.counted, self.findings.having(*Kind)
+        return [fate for fate in every if counted and counted.began_ns < fate.trace.t_ns <= counted.stage.fed_ns]
 
-    def limit_findings(self) -> None:
-        """Drop the losses in `findings` that the count has refuted, such as a failed write that was repeated."""
-        assert self.count is not None
-        findings, missing = self.findings, set(self.count.missing)
-        lost, given_up = findings.lost, findings.given_up
-        findings.limit_losses_to(missing, self.counted_topics)
-        if missing:
-            return
-        # An acknowledged write that is lost stays a loss, even if another output makes up for it.
-        findings.lost = [batch for batch in lost if batch.acks or batch.partition.topic not in self.counted_topics]
-        if not self.count.rejected:  # a service may answer a failed write by rejecting its input
-            findings.given_up = [batch for batch in given_up if batch.partition.topic not in self.counted_topics]
+    @property
+    def count(self) -> Count | None:
+        """The outputs of our input, if they were counted."""
+        if self.counted is None:
+            return None
+        findings, traces = self.findings, [fate.trace for fate in self.fates]
+        is_exact = all(comparison.sight.names_inputs for comparison in findings.comparisons)
+        missing = sorted({fate.record for fate in findings.having(Kind.LOST)})
+        lacking = {trace.record for trace in traces if trace.lacks_output}
+        # If outputs are paired with inputs by their number, each missing one makes the later ones look late.
+        waits_ns = [trace.wait_ns for trace in traces if trace.wait_ns is not None and (is_exact or not lacking)]
+        return Count(
+            inputs=len({trace.record for trace in traces}),
+            rejected=self.counted.rejected,
+            outputs=len({output for trace in traces for output in trace.outputs}),
+            missing=missing,
+            duplicates=findings.duplicates,
+            longest_wait_ms=round(max(0, *waits_ns) / NS_PER_MS, 1) if waits_ns else None,
+            matched=self.matched,
+            may_hide_loss=not is_exact and bool(findings.doubt()),
+            is_exact=is_exact,
+            without_output=len(lacking - {fate.trace.record for fate in findings.having(Kind.LOST, Kind.PENDING)}),
+        )
 
     @property
     def lost(self) -> int | None:
         """The number of records that are missing for good, or None if it is unknown."""
-        return len(self._gone) if self.coverage.shows_losses else None
+        return len(self.findings.gone) if self.shows_losses and self.findings.shows_losses else None
 
     @property
     def lost_records(self) -> list[TopicRecord]:
-        """The records of a count that are known to be lost."""
-        return self.count.missing if self.count and self.decision.missing_are is not Missing.UNKNOWN else []
+        """The records of our input, or of a control, that are known to be lost."""
+        named = (each for each in self.findings.comparisons if self.counted and each.sight.tells_outputs_apart)
+        return sorted({fate.record for comparison in named for fate in comparison.gone})
 
     @property
     def at_risk(self) -> int | None:
         """The number of inputs that were committed before their output was safe, or None if it is unknown."""
-        is_known = self.coverage.shows_early_commits and bool(self.findings.comparisons)
-        return len(self.findings.at_risk) if is_known else None
+        return len(self.findings.at_risk) if self.findings.shows_early_commits else None
 
     @property
     def duplicates(self) -> int | None:
         """The number of outputs that repeat an earlier one, or None if it is unknown."""
-        is_known = self.coverage.shows_duplicates if self.count else bool(self.findings.comparisons)
-        return self._repeats if is_known else None
-
-    @property
-    def _repeats(self) -> int:
-        """The number of repeated outputs that were seen. Without an expectation, only those of retries are."""
-        if self.count is not None:
-            return len(self.count.duplicates)
-        return max(len(self.findings.duplicates), self.findings.stored_twice)
+        sights = [comparison.sight for comparison in self.findings.comparisons]
+        return self.findings.repeats if sights and all(sight.duplicates for sight in sights) else None
 
     @property
     def longest_wait_ms(self) -> float | None:
-        if self.count is not None:
-            return self.count.longest_wait_ms
-        wait = self.findings.activity.longest_wait
-        return None if wait is None else wait.ms
+        if count := self.count:
+            return count.longest_wait_ms
+        return None if self.activity.longest_wait is None else self.activity.longest_wait.ms
 
     @property
     def matched(self) -> list[str]:
         """How outputs were tied to their inputs."""
-        return self.count.matched if self.count else [str(comparison) for comparison in self.findings.comparisons]
+        return list(map(_requirement if self.counted else str, self.findings.comparisons))
+
+    @property
+    def doubt(self) -> str:
+        """Why there is no verdict for this fault, if so. A failure overrides it."""
+        findings = self.findings
+        if self.not_judged:
+            return self.not_judged
+        why = findings.doubt(is_checked=self.is_checked) or ("" if self.is_final else "the run has ended too early")
+        lacking = sorted({fate.record for fate in findings.having(Kind.UNKNOWN) if fate.trace.lacks_output})
+        if why and lacking:
+            is_exact = all(comparison.sight.names_inputs for comparison in findings.comparisons)
+            names = f" ({self._named(lacking)})" if is_exact else ""
+            return f"{plural(len(lacking), 'input')} had no output of their own{names}, but {why}"
+        is_silent = self.counted and not any(fate.trace.outputs for fate in self.fates)
+        return why or ("none of the inputs of this fault has an output" if is_silent else "")
+
+    def _named(self, records: Sequence[TopicRecord]) -> str:
+        return (self.counted.name_records if self.counted else name_records)(records)
 
     @property
     def evidence(self) -> Evidence:
-        return Evidence(
+        by_records = self.findings.evidence()
+        return replace(
+            by_records,
             is_triggered=not self.skipped,
-            is_finished=not self.conduct.not_resumed,
-            is_compared=not self.not_judged,
-            lost=len(self._gone),
-            at_risk=len(self.findings.at_risk),
-            twice=0 if self.allows_duplicates else self._repeats,
-            changed=len(self.decision.wrong_results),
+            is_finished=by_records.is_finished and not self.conduct.not_resumed,
+            is_compared=not self.doubt,
             check_failed=bool(self.check_failure),
             has_crashed=bool(self.conduct.ended),
-            accepted=self.accepted,
         )
 
     @property
@@ -238,7 +263,7 @@ class Outcome:
     def notes(self) -> list[str]:
         """Return lines that describe the findings, or the reason why there is no verdict."""
         conduct, symptoms = self.conduct, self.evidence.symptoms
-        notes = [] if self.is_judged else [self.skipped or self.not_judged]
+        notes = [] if self.is_judged else [self.skipped or self.doubt]
         if notes and not symptoms:
             return notes
         if conduct.ended:
@@ -256,26 +281,29 @@ class Outcome:
 
     def _on_outputs(self) -> Iterator[str]:
         """Yield a line for each kind of input that does not have exactly its outputs."""
-        count, backlog = self.count, self.conduct.backlog
+        findings, backlog = self.findings, self.conduct.backlog
         if backlog and self.conduct.has_broken_down:
-            waiting = f"{plural(len(backlog), 'input')} had no output until certify restarted it"
-            yield f"{waiting}: {self.name_records(backlog)}"
-        if count and count.missing:
-            inputs, names = plural(len(count.missing), "input"), self.name_records(count.missing)
-            yield {
-                Missing.INPUTS: f"{inputs} never got an output: {names}",
-                Missing.OUTPUTS_OF_CONTROL: f"{inputs} never got an output; only the control has written {names}",
-                Missing.UNKNOWN: f"{inputs} never got an output; the outputs do not show which",
-            }[self.decision.missing_are]
-        if wrong := self.decision.wrong_results:
-            listed = "; ".join(wrong[:RECORDS_SHOWN]) + ("; ..." if len(wrong) > RECORDS_SHOWN else "")
+            yield f"{plural(len(backlog), 'input')} had no output until certify restarted it: {self._named(backlog)}"
+        if (count := self.count) and count.missing:
+            never, named = f"{plural(len(count.missing), 'input')} never got an output", self.lost_records
+            if not named:
+                yield f"{never}; the outputs do not show which"
+            elif named[0].topic == findings.comparisons[0].expectation.inputs:
+                yield f"{never}: {self._named(named)}"
+            else:
+                yield f"{never}; only the control has written {self._named(named)}"
+        if not findings.evidence().is_finished:
+            unprocessed, names = plural(len(findings.unprocessed), "input"), self._named(findings.unprocessed)
+            yield f"{unprocessed} stayed uncommitted, without an output: {names}"
+        if wrong := findings.wrong:
+            listed = "; ".join(map(str, wrong[:RECORDS_SHOWN])) + ("; ..." if len(wrong) > RECORDS_SHOWN else "")
             yield f"{plural(len(wrong), 'result differs', 'results differ')} from the control: {listed}"
         if count and count.rejected:
             yield f"it rejected {plural(count.rejected, 'more input')}"
-        if repeated := count.duplicates if count else self.findings.duplicates:
-            yield f"it wrote {plural(len(repeated), 'duplicate output')}: {self.name_records(repeated)}"
-        elif self._repeats and not self.allows_duplicates:
-            yield f"its retries stored {plural(self._repeats, 'record')} twice"
+        if repeated := findings.duplicates:
+            yield f"it wrote {plural(len(repeated), 'duplicate output')}: {self._named(repeated)}"
+        elif findings.repeats and findings.service.once:
+            yield f"its retries stored {plural(findings.repeats, 'record')} twice"
 
     def as_count(self) -> Count | None:
         """Return the fault's entry in the result of the fixture. That of a sink has only what the requests show."""
@@ -304,7 +332,8 @@ class Outcome:
 
     def as_json(self, *, has_request_logs: bool = True) -> dict[str, Any]:
         """Return one element of `faults` in the output of `certify --json`."""
-        named = [] if self.decision.missing_are is Missing.UNKNOWN else self._gone
+        are_named = not self.counted or self.lost_records or not self.findings.having(Kind.LOST)
+        named = self.findings.gone if are_named else []
         from_requests = self._requests_as_json()
         return {
             "fault": self.fault,
@@ -327,12 +356,12 @@ class Outcome:
         }
 
     def _requests_as_json(self) -> dict[str, Any]:
-        findings, wait = self.findings, self.findings.activity.longest_wait
+        findings, activity, wait = self.findings, self.activity, self.activity.longest_wait
         return {
-            "written": findings.activity.acked,
-            "read": findings.activity.read,
+            "written": activity.acked,
+            "read": activity.read,
             "stored_twice": findings.stored_twice,
-            "read_twice": findings.activity.read_twice,
+            "read_twice": activity.read_twice,
             "still_waits": wait is not None and not wait.is_over,
             "given_up": sum(batch.records for batch in findings.given_up),
             "skipped": sum(map(len, findings.skipped.values())),
@@ -340,16 +369,22 @@ class Outcome:
         }
 
     def _inputs_as_json(self) -> dict[str, Any]:
-        if self.count is None:
+        if (count := self.count) is None:
             return self.feeding.fed._asdict() if self.feeding.fed else {}
         return {
-            "inputs": self.count.inputs,
-            "rejected": self.count.rejected,
-            "outputs": self.count.outputs,
-            "exact": self.count.is_exact,
-            "without_output": self.count.without_output,
-            "control": self.decision.control or None,
+            "inputs": count.inputs,
+            "rejected": count.rejected,
+            "outputs": count.outputs,
+            "exact": count.is_exact,
+            "without_output": count.without_output,
+            "control": self.findings.control or None,
         }
+
+
+def _requirement(comparison: Comparison) -> str:
+    required = "at least one output" if comparison.per_input is None else plural(comparison.per_input, "output")
+    topics = " or ".join(comparison.expectation.output_topics)
+    return f"{required} in {topics} for each input, matched {comparison.method}"
 
 
 def on_failures(outcomes: Sequence[Outcome]) -> str:

@@ -1,7 +1,7 @@
 """The result of a certification, as the command prints it and the fixture returns it."""
 
 import json
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -9,19 +9,21 @@ from typing import Any, cast
 
 from brokerdemo.cluster.external.drill_report import THROTTLED, DrillReport
 from brokerdemo.cluster.external.requirements import REQUEST_LOGS
-from brokerdemo.common.plurals import listed, plural
+from brokerdemo.common.plurals import listed, noun_for, plural, some
 from brokerdemo.common.redaction import shown_command
 from brokerdemo.testing.certify.faults import OUTAGES
-from brokerdemo.testing.certify.ledger import Count
 from brokerdemo.testing.certify.options import CertifyOptions, Judging
-from brokerdemo.testing.certify.outcome import CHECK, Outcome, on_failures, verdict_on
+from brokerdemo.testing.certify.outcome import CHECK, Count, Outcome, on_failures, verdict_on
 from brokerdemo.testing.harness.programs.service_runner import OUTPUT
+from brokerdemo.testing.judge.accounts import AS_WITHOUT_FAULT
 from brokerdemo.testing.judge.result import Result, opening_line, qualifications, total
 from brokerdemo.testing.judge.suggestion import Advice
 from brokerdemo.testing.judge.verdict import Verdict, accepted_findings
 
 DRILL_FILE = "drill.json"
 LOST_FILE = "lost.ndjson"
+CHARACTERS_SHOWN = 60
+LINES_SHOWN = 2
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -135,7 +137,7 @@ class Report:
         return [f"{self._numbers(outcome)}  {self._status(outcome)}", *(f"    {line}" for line in lines)]
 
     def _numbers(self, outcome: Outcome) -> str:
-        count, activity = outcome.count, outcome.findings.activity
+        count, activity = outcome.count, outcome.activity
         wait = "-" if outcome.longest_wait_ms is None else f"{outcome.longest_wait_ms / 1000:.2f} s"
         lost = "-" if outcome.lost is None else outcome.lost
         if count is not None:
@@ -171,12 +173,12 @@ class Report:
         # The last comparison has seen the most records, so its choice of identifier is the best.
         for method in next((outcome.matched for outcome in reversed(tried) if outcome.matched), ()):
             yield f"expect   {method}"
-        for control in dict.fromkeys(outcome.decision.control for outcome in tried if outcome.decision.control):
+        for control in dict.fromkeys(outcome.findings.control for outcome in tried if outcome.findings.control):
             yield f"control  {control}"
-        hints = [outcome.decision.hint for outcome in tried if outcome.decision.hint]
-        needs_hint = self._is_inexact or self.verdict is Verdict.NOT_JUDGED
-        if hints and needs_hint:
-            yield f"hint     {hints[-1]}"
+        inexact = [outcome for outcome in tried if (count := outcome.count) and not count.is_exact]
+        is_only_counted = any(not each.sight.tells_outputs_apart for o in inexact for each in o.findings.comparisons)
+        if is_only_counted or (inexact and self.verdict is Verdict.NOT_JUDGED):
+            yield f"hint     {inexact[-1].feeding.hint}"
 
     def _on_conditions(self) -> Iterator[str]:
         """Yield how the cluster and the load have differed from those that the program meets on Apache Kafka."""
@@ -191,11 +193,6 @@ class Report:
             yield "skipped  advice and the check for early commits, which need the request logs of our brokers"
         elif not options.cluster.fails_over_slowly and not any(outcome.fault in OUTAGES for outcome in tried):
             yield "note     no failover took as long as on Apache Kafka, about 10 s; see --like-kafka"
-
-    @property
-    def _is_inexact(self) -> bool:
-        """True if outputs were only counted, so that a duplicate could have hidden a loss."""
-        return any(outcome.coverage.is_only_counted for outcome in self.outcomes)
 
     @property
     def _is_throttled(self) -> bool:
@@ -227,24 +224,44 @@ class Report:
     @property
     def omission(self) -> str:
         """Which inputs rightly have no output, in words, or an empty string if all have one."""
-        return next((outcome.decision.omission for outcome in reversed(self.outcomes) if outcome.count), "")
+        counted = [outcome for outcome in self.outcomes if outcome.counted]
+        if not counted:
+            return ""
+        comparisons, feed = counted[-1].findings.comparisons, counted[-1].findings.service.feed
+        assert feed is not None
+        clauses = [
+            self._on_idle_lines(each.idle_lines, f" in {each.expectation.outputs}" if len(comparisons) > 1 else "")
+            for each in comparisons
+            if each.idle_lines
+        ]
+        idle_lines = {line for comparison in comparisons for line in comparison.idle_lines}
+        omitted = {
+            fate.record for outcome in counted for fate in outcome.fates if fate.reason == AS_WITHOUT_FAULT.reason
+        }
+        if others := sum(feed.line_of(record) not in idle_lines for record in omitted):
+            clauses.append(f"it omits the output of {plural(others, 'input')}, as it does without a fault")
+        return "; ".join(clauses)
+
+    def _on_idle_lines(self, lines: Collection[int], where: str) -> str:
+        """Return a text such as `lines 1, 3 of the feed never get an output: '{"paid": false}', ...`."""
+        templates, ordered = self.options.service.feed.templates, sorted(lines)
+        values = (templates[line][1].decode(errors="backslashreplace") for line in ordered[:LINES_SHOWN])
+        examples = ", ".join(repr(value[:CHARACTERS_SHOWN]) for value in values) + ", ..." * (len(lines) > LINES_SHOWN)
+        numbers = some((line + 1 for line in ordered), most=10)
+        verb = noun_for(len(lines), "gets", "get")
+        return f"{noun_for(len(lines), 'line')} {numbers} of the feed never {verb} an output{where}: {examples}"
 
     def _not_covered(self) -> Iterator[str]:
         """Yield what a pass says nothing about."""
         options, service = self.options, self.options.service
-        coverages = [outcome.coverage for outcome in self.outcomes]
         if skipped := [outcome.fault for outcome in self.outcomes if outcome.skipped]:
             yield f"{listed(skipped)}, which could not be tried"
         if not options.is_counted:
             yield from self._not_in_requests()
             return
-        if any(coverage.is_left_to_check for coverage in coverages):
+        if any(outcome.is_checked for outcome in self.outcomes):
             yield "its outputs, which only the check has judged"
-        if self._is_inexact:
-            yield "which input each output belongs to, as its outputs were only counted"
-        yield from dict.fromkeys(coverage.uncompared for coverage in coverages if coverage.uncompared)
-        if service.reads and any(outcome.at_risk is None for outcome in self.outcomes if outcome.count):
-            yield "early commits"
+        yield from dict.fromkeys(what for outcome in self.outcomes for what in outcome.findings.not_covered())
         if unnumbered := [topic for topic in service.reads[1:] if not service.feeds[topic].is_numbered]:
             yield f"the records of {listed(unnumbered)}, which were not counted"
 
@@ -253,7 +270,7 @@ class Report:
             return
         if self.options.expect:
             yield "the contents of its outputs, which are compared only with --reads and --writes"
-        elif any(outcome.findings.activity.acked for outcome in self.outcomes):
+        elif any(outcome.activity.acked for outcome in self.outcomes):
             yield "records that it never sent, which cannot be seen without --writes and an input of ours"
         else:
             yield "what it did with its input, which cannot be seen without --writes or --check"

@@ -1,4 +1,4 @@
-"""Starts the user's program, and injects one fault after another. A `Judge` says how the program has fared.
+"""Starts the user's program, and injects one fault after another. A `Driver` follows its work.
 
 The program is started once and keeps running through all faults, as a service does. If it exits or hangs, it is
 restarted for the next fault. At the end it receives SIGTERM.
@@ -14,6 +14,7 @@ from brokerdemo.kafka.client import real_time as time
 from brokerdemo.kafka.errors import KafkaError
 from brokerdemo.testing.certify.check import failure_of_check
 from brokerdemo.testing.certify.deployment import Deployment
+from brokerdemo.testing.certify.driver import Driver
 from brokerdemo.testing.certify.faults import (
     FAULTS,
     KAFKA_START,
@@ -24,12 +25,12 @@ from brokerdemo.testing.certify.faults import (
     WITHIN,
     Used,
 )
-from brokerdemo.testing.certify.judge import Judge
-from brokerdemo.testing.certify.outcome import CHECK, Conduct, Coverage, Outcome
+from brokerdemo.testing.certify.outcome import CHECK, Conduct, Outcome
 from brokerdemo.testing.certify.placement import kept_off, separate_output_leader
 from brokerdemo.testing.certify.second_instance import scale_out_and_in
 from brokerdemo.testing.certify.targets import reason_to_skip, targets_of, topics_that_must_flow
 from brokerdemo.testing.harness.observation.waiting import NotInTime, NotRecovered
+from brokerdemo.testing.judge.findings import Findings
 
 NOT_INJECTED = "the program had ended before the fault"
 """Why a fault is not judged even if the user accepts a crash."""
@@ -38,9 +39,9 @@ NOT_INJECTED = "the program had ended before the fault"
 class Run:
     """One run of a program through its faults, on a cluster that is already up."""
 
-    def __init__(self, deployment: Deployment, judge: Judge) -> None:
+    def __init__(self, deployment: Deployment, driver: Driver) -> None:
         self._deployment = deployment
-        self._judge = judge
+        self._driver = driver
         self._options = deployment.options
         self._cluster = deployment.cluster
         self._program = deployment.program
@@ -55,7 +56,7 @@ class Run:
             await self._try_all(notify)
 
     async def _try_all(self, notify: Callable[[Outcome], None]) -> None:
-        awaits_control = False
+        tried = []
         for index, name in enumerate(self._options.faults):
             self._deployment.is_in_last_fault = index == len(self._options.faults) - 1
             outcome, is_started = await self._try_fault(name, is_first=index == 0)
@@ -64,25 +65,24 @@ class Run:
             notify(outcome)
             if not is_started:
                 return
-            awaits_control |= outcome.decision.awaits_control
-        if self._options.check or awaits_control:
+            tried.append(outcome)
+        if self._options.check or not all(outcome.is_final for outcome in tried):
             await self._finish_input()
         if self._options.check:
             self._progress.activity = "running the check"
             failure = await failure_of_check(self._deployment)
             conduct = Conduct(last_output=self._program.excerpt(since=0))
-            notify(Outcome(CHECK, check_failure=failure, conduct=conduct, coverage=Coverage(shows_losses=False)))
+            notify(Outcome(CHECK, check_failure=failure, conduct=conduct, shows_losses=False))
 
     async def _try_fault(self, name: str, *, is_first: bool) -> tuple[Outcome, bool]:
         """Start the program if necessary, and inject a fault. Return the outcome, and whether the program started."""
-        service = self._options.service
-        outcome = Outcome(name, allows_duplicates=not service.once, accepted=service.accepted)
+        outcome = Outcome(name, Findings(service=self._deployment.logs.service))
         self._progress.stage = name
         is_started = await self._start(outcome, is_first=is_first)
         if is_started:
             await self._go_through(outcome)
         else:
-            outcome.coverage.shows_losses = False
+            outcome.shows_losses = False
             outcome.not_judged = outcome.not_judged or NOT_INJECTED
         return outcome, is_started
 
@@ -102,32 +102,31 @@ class Run:
         self._progress.stage, self._progress.activity = "the end", "waiting for the program to finish its input"
         await self._deployment.feeder.pause()
         if self._options.feed_per_s:
-            await self._judge.drain_input()
+            await self._driver.drain_input()
         await self._program.stop(self._deployment.stop_within_s)
-        if self._options.is_counted:
-            await self._deployment.traffic.read_to_end()
+        await self._deployment.traffic.read_to_end()
 
     async def _start(self, outcome: Outcome, *, is_first: bool) -> bool:
         """Start the program if it is not running, and wait for its warm-up. Return False if it fails to start.
 
         A program that does nothing at its very first start is a mistake in the command, and raises ClusterError.
         """
-        deployment, judge = self._deployment, self._judge
+        deployment, driver = self._deployment, self._driver
         # A script that has finished, even during its warm-up, is started again, so that the fault finds it at work.
         while self._needs_start or self._is_finished_script:
             self._needs_start = False
             self._progress.activity = "waiting for the program to start"
             await deployment.start()
-            if not await judge.await_start():
+            if not await driver.await_start():
                 if is_first:
-                    raise judge.did_nothing()
-                outcome.not_judged = f"after it was started again, {judge.did_nothing().what}"
+                    raise driver.did_nothing()
+                outcome.not_judged = f"after it was started again, {driver.did_nothing().what}"
                 deployment.note_exit(outcome, " when it was started again")
                 return False
             if deployment.is_short:
                 return True
             self._progress.activity = "observing the program without a fault"
-            await judge.warm_up()
+            await driver.warm_up()
             # Exit code 0 is no failure here: it shows that the program is a short script.
             if self._program.exit_code:
                 deployment.note_exit(outcome, " before the fault began")
@@ -140,7 +139,7 @@ class Run:
     async def _go_through(self, outcome: Outcome) -> None:
         """Inject one fault, wait for the program to recover from it, and fill in its outcome."""
         deployment, program = self._deployment, self._program
-        used = await self._judge.used()
+        used = await self._driver.used()
         used = replace(used, down_for=KAFKA_START if self._options.imitates_kafka else None)
         if reason := reason_to_skip(outcome.fault, used, self._options, self._history, deployment.started_ns):
             outcome.skipped = reason
@@ -160,7 +159,7 @@ class Run:
                 self._needs_start = not program.runs()
                 return
             await self._await_recovery(outcome)
-        await self._judge.judge(outcome, used, since)
+        await self._driver.conclude(outcome, used, since)
         deployment.note_last_output(outcome)
         deployment.reported_bytes = program.output_bytes
         self._needs_start = not program.runs()
@@ -174,7 +173,7 @@ class Run:
             within_s += deployment.takeover_s  # an instance has ended, and `--within` sets no fixed limit
         self._progress.activity = f"waiting up to {within_s:.0f} s for the program to resume its work"
         if not outcome.conduct.not_resumed:  # it may already have stalled beside its second instance
-            outcome.conduct.not_resumed = await self._judge.await_resumption(within_s)
+            outcome.conduct.not_resumed = await self._driver.await_resumption(within_s)
             outcome.conduct.waited_s = within_s
         if not outcome.conduct.ended:
             deployment.note_exit(outcome)
@@ -196,7 +195,7 @@ class Run:
             self._history.killed(deployment.started_ns)
             await self._program.start()
         elif outcome.fault == SECOND_INSTANCE:
-            await scale_out_and_in(deployment, self._judge, outcome)
+            await scale_out_and_in(deployment, self._driver, outcome)
         else:
             deployment.exited_ns = None
             async with trio.open_nursery() as nursery:
@@ -213,7 +212,7 @@ class Run:
         """Inject a fault of the brokers for each of its targets, until the program exits or an injection fails."""
         for index, target in enumerate(targets_of(outcome.fault, used, self._history)):
             if index > 0:
-                await self._judge.await_new_leaders(target)
+                await self._driver.await_new_leaders(target)
                 if not self._program.runs():
                     outcome.not_judged = f"{NOT_INJECTED} reached {target.partition.topic}"
             if outcome.not_judged:
@@ -233,7 +232,7 @@ class Run:
             topics = [] if deployment.may_end else topics_that_must_flow(fault, used, self._options)
             async with kept_off(cluster, deployment.admin, broker, topics) as has_reassigned:
                 if has_moved or has_reassigned:
-                    await self._judge.await_new_leaders(used)
+                    await self._driver.await_new_leaders(used)
                 if self._program.runs() or deployment.may_end:
                     await self._fail_and_heal(outcome, used, needs_input=bool(topics))
                 else:
@@ -249,8 +248,8 @@ class Run:
         try:
             async with fault.inject(self._cluster, used):
                 if needs_input:
-                    outcome.not_judged = self._judge.lack_of_traffic(began_ns)
-                await self._judge.await_failover(fault.healed_after_s)
+                    outcome.not_judged = self._driver.lack_of_traffic(began_ns)
+                await self._driver.await_failover(fault.healed_after_s)
             await self._cluster.steady(within=WITHIN, leaders=False)
         except NotInTime as late:
             outcome.not_judged = f"the fault did not take effect: {str(late).splitlines()[0]}"

@@ -4,7 +4,7 @@ from collections.abc import Callable, Sequence
 
 from brokerdemo.kafka.client import real_time as time
 from brokerdemo.testing.certify.deployment import Deployment
-from brokerdemo.testing.certify.judge import Judge
+from brokerdemo.testing.certify.driver import Driver
 from brokerdemo.testing.certify.outcome import Outcome
 from brokerdemo.testing.harness.programs.program import Program
 from brokerdemo.testing.harness.programs.program_output import PORT_IN_USE
@@ -16,16 +16,16 @@ WORKS_S = 3.0
 """How long a second instance runs if it never commits, which happens if it is assigned no partition."""
 
 
-async def scale_out_and_in(deployment: Deployment, judge: Judge, outcome: Outcome) -> None:
+async def scale_out_and_in(deployment: Deployment, driver: Driver, outcome: Outcome) -> None:
     """Start a second instance, check that the group goes on working, and stop that instance again."""
     second = deployment.runner.second_instance()
     try:
-        await _run_beside_first(second, deployment, judge, outcome)
+        await _run_beside_first(second, deployment, driver, outcome)
     finally:
         await second.kill()
 
 
-async def _run_beside_first(second: Program, deployment: Deployment, judge: Judge, outcome: Outcome) -> None:
+async def _run_beside_first(second: Program, deployment: Deployment, driver: Driver, outcome: Outcome) -> None:
     history, started_ns = deployment.history, time.monotonic_ns()
     groups = history.routine.groups
     await second.start()
@@ -43,7 +43,7 @@ async def _run_beside_first(second: Program, deployment: Deployment, judge: Judg
         await second.stop(deployment.stop_within_s)
         return
     elif second.runs():
-        outcome.conduct.not_resumed = await judge.await_resumption(deployment.within_s)
+        outcome.conduct.not_resumed = await driver.await_resumption(deployment.within_s)
         outcome.conduct.waited_s = deployment.within_s
 
     if second.runs():

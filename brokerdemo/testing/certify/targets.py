@@ -36,7 +36,8 @@ def targets_of(fault: str, used: Used, history: ProgramHistory) -> list[Used]:
     """Return the target of each injection of a fault. One that aims at a leader gets each output topic in turn."""
     if not FAULTS[fault].aims_at_leader or not used.other_outputs:
         return [used]
-    targets = [replace(used, partition=partition) for partition in (used.partition, *used.other_outputs)]
+    partitions = (used.partition, *used.other_outputs)
+    targets = [replace(used, partition=partition, other_outputs=partitions) for partition in partitions]
     if fault != "kill_leader_ahead":
         return targets
     # This fault waits for a write, so it needs the topics that the program has written to.
@@ -65,13 +66,13 @@ def reason_to_skip(fault: str, used: Used, options: CertifyOptions, history: Pro
 def topics_that_must_flow(fault: str, used: Used, options: CertifyOptions) -> list[str]:
     """Return the topics that a fault must not stall, or the program would have nothing to write or to commit."""
     service = options.service
+    outputs = dict.fromkeys([*service.output_topics, *(partition.topic for partition in used.other_outputs)])
     is_slow_pause = fault == "pause_leader" and options.cluster.fails_over_slowly
     reads_our_input = bool(service.reads) and options.judging is not Judging.REQUESTS
     if fault == "coordinator_outage" and reads_our_input:
-        return [topic.name for topic in service.topics]
+        return list(dict.fromkeys([*(topic.name for topic in service.topics), *outputs]))
     aims_at_output = used.is_output and used.partition.topic not in service.reads
     if aims_at_output and (fault == "output_outage" or is_slow_pause):
         # A service that waits for a write to one topic would write nothing to the topic at which the fault aims.
-        other_outputs = [topic for topic in service.output_topics if topic != used.partition.topic]
-        return [*service.reads, *other_outputs]
+        return [*service.reads, *(topic for topic in outputs if topic != used.partition.topic)]
     return []

@@ -346,6 +346,7 @@ class _Explorer:
         """Fill `_early_commits` from all clean runs, because each splits the input differently."""
         pause_ns = self._clean.baseline.pause_ns
         for run in self._clean.runs:
+            self._clean.compare(run)
             crashes = early_commit_points(run.kafka.history, self._clean.commit_comparisons(run))
             crashes += early_commit_points_at_destination(run.kafka.history, run.destination, pause_ns)
             for point in crashes:
@@ -503,7 +504,7 @@ class _Explorer:
             is_void=is_invalid,
             was_alone=run.was_alone,
             was_late=run.kafka.grace.was_late,
-            early_commits=len(run.kafka.output.findings.at_risk),
+            early_commits=clean.inputs_at_risk(run),
             has_recovered_early_commit=has_recovered_early_commit(run),
             duplicates=duplicates(run) if clean.shows_duplicates else None,
         )

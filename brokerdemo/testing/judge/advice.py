@@ -16,6 +16,7 @@ from brokerdemo.testing.judge.advice_on_commits import (
 )
 from brokerdemo.testing.judge.advice_on_waits import Event, on_wait
 from brokerdemo.testing.judge.advice_on_writes import on_abandoned_batches, on_lost_batches
+from brokerdemo.testing.judge.fates import Kind
 from brokerdemo.testing.judge.findings import Findings, records_were
 from brokerdemo.testing.judge.history import ProgramHistory
 from brokerdemo.testing.judge.suggestion import Advice, for_their_libraries
@@ -31,8 +32,8 @@ def advise(findings: Findings, history: ProgramHistory, events: Iterable[Event])
     events = list(events)
     advice = _on_missing_records(findings, history, _downtimes(events))
     advice += _on_duplicates(findings)
-    advice += on_repeated_input(findings.activity.read_twice, history)
-    wait = findings.activity.longest_wait
+    advice += on_repeated_input(history.waits.activity.read_twice, history)
+    wait = history.waits.activity.longest_wait
     if wait is not None and (cause := on_wait(wait, history, events)):
         advice.append(cause)
     return for_their_libraries(advice, history)
@@ -55,7 +56,7 @@ def advise_on_symptoms(
 def _on_missing_records(findings: Findings, history: ProgramHistory, downtimes: Iterable[Downtime]) -> list[Advice]:
     """Return advice on lost writes and skipped input, and then on the commits that those do not explain."""
     advice = [
-        *on_lost_batches(findings.lost, history),
+        *on_lost_batches(findings.lost_writes, history),
         *on_abandoned_batches(findings.given_up, history),
         *_on_unsent_records(findings, history, downtimes),
         *on_skipped_input(findings, history),
@@ -65,12 +66,16 @@ def _on_missing_records(findings: Findings, history: ProgramHistory, downtimes: 
         on_commits = on_late_outputs if advice else on_late_or_missing_outputs
         if cause := on_commits(comparison, history):
             advice.append(cause)
+    # No request shows the loss of an input that did not come from a topic.
+    if findings.service.feed and any(fate.trace.record.partition < 0 for fate in findings.having(Kind.LOST)):
+        why = "accept an input only when its record is acknowledged, or keep it until a retry succeeds"
+        advice.append(Advice("", why))
     return advice
 
 
 def _on_unsent_records(findings: Findings, history: ProgramHistory, downtimes: Iterable[Downtime]) -> list[Advice]:
     """Blame `delivery.timeout.ms` if one outage explains all missing outputs of an expectation."""
-    if findings.lost or findings.given_up:
+    if findings.lost_writes or findings.given_up:
         return []  # these outputs were sent
     for downtime in downtimes:
         for comparison in findings.comparisons:
@@ -95,10 +100,10 @@ def _on_wrong_results(findings: Findings, history: ProgramHistory) -> Iterator[A
 
     Example: a service keeps a running total in memory, and begins again at 0 after its restart.
     """
-    if history.killed_ns and any(difference.has_wrong_results for difference in findings.differences):
+    if history.killed_ns and any(wrong.is_result for wrong in findings.wrong):
         why = "the values are wrong after a restart"
-        if findings.activity.read_twice:
-            why += f", at which {records_were(findings.activity.read_twice)} read again"
+        if read_twice := history.waits.activity.read_twice:
+            why += f", at which {records_were(read_twice)} read again"
         yield Advice("", f"{why}: store the state atomically with the offsets, and restore both")
 
 

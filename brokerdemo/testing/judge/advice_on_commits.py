@@ -1,13 +1,13 @@
 """Advice on input that a consumer group has skipped, committed too early, or read again."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import pairwise
 from math import inf
 
 from brokerdemo.common.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.common.topic_partition import TopicPartition
-from brokerdemo.testing.judge.expectations import Comparison, Violation
-from brokerdemo.testing.judge.findings import Findings, records_were
+from brokerdemo.testing.judge.fates import Fate
+from brokerdemo.testing.judge.findings import Comparison, Findings, records_were
 from brokerdemo.testing.judge.history import ProgramHistory
 from brokerdemo.testing.judge.matching import TopicRecord
 from brokerdemo.testing.judge.reads import Group
@@ -57,7 +57,7 @@ def _on_retention(group: str, first: TopicRecord) -> Advice:
     return Advice("retention.ms", f"{why}: let the topic keep its records for longer than the group can lag")
 
 
-def _has_skipped_beyond_retention(skipped: list[TopicRecord], findings: Findings, history: ProgramHistory) -> bool:
+def _has_skipped_beyond_retention(skipped: Sequence[TopicRecord], findings: Findings, history: ProgramHistory) -> bool:
     """Return whether the reset after OFFSET_OUT_OF_RANGE has also skipped records that the log still has.
 
     Example: retention deletes offset 3 before the group has read it. Its fetch gets OFFSET_OUT_OF_RANGE, and with
@@ -112,7 +112,7 @@ def on_late_outputs(comparison: Comparison, history: ProgramHistory) -> Advice |
     return _on_commits_of(comparison.at_risk, comparison, history)
 
 
-def _on_commits_of(violations: list[Violation], comparison: Comparison, history: ProgramHistory) -> Advice | None:
+def _on_commits_of(violations: list[Fate], comparison: Comparison, history: ProgramHistory) -> Advice | None:
     """Name the occasion that all early commits share, or else quote one commit that came before its output."""
     group = comparison.group
     if group is None or not _begin_with_a_commit(violations):
@@ -126,16 +126,16 @@ def _on_commits_of(violations: list[Violation], comparison: Comparison, history:
     if all(_is_last_commit_before(changes_ns, t_ns, group, history) for t_ns in times_ns):
         why = f"{commits} came as a consumer gave up its partitions in a rebalance"
         return Advice("", f"{why}: when partitions are revoked, finish their pending records before committing")
-    for violation in comparison.at_risk:
+    for violation in sorted(comparison.at_risk, key=lambda fate: fate.record.position):
         # Only a certain violation is quoted: any other may have been paired with the output of another input.
-        batch = violation.output.batch if violation.output else None
+        batch = violation.trace.output.batch if violation.trace.output else None
         # A client reports a batch with acks=0 as delivered at once, so waiting for the report would not help.
-        if violation.is_certain and batch is not None and batch.acks:
+        if violation.trace.is_certain and batch is not None and batch.acks:
             return _on_early_commit(violation, batch, group)
     return None
 
 
-def _begin_with_a_commit(violations: list[Violation]) -> bool:
+def _begin_with_a_commit(violations: list[Fate]) -> bool:
     """Return whether the first violation is an input that was committed; False if there are no violations.
 
     An input that the service has skipped without committing it has `committed_ns` 0, so no commit can be blamed.
@@ -181,7 +181,7 @@ def _on_output_in_flight(comparison: Comparison, history: ProgramHistory) -> Adv
     return None
 
 
-def _on_early_commit(violation: Violation, output: SentBatch, group: Group) -> Advice:
+def _on_early_commit(violation: Fate, output: SentBatch, group: Group) -> Advice:
     """Return the fix for an input that was committed too early. It depends on how the group commits."""
     record, committed_ns = violation.record, violation.committed_ns
     if output.fields.transactional and not group.producer_ids:

@@ -1,15 +1,17 @@
 """Which part of a record's content can be compared between runs. Timestamps, random ids and counters cannot."""
 
+import operator
 import re
 from collections import Counter, defaultdict
 from collections.abc import Container, Hashable, Iterable, Iterator, Mapping, Sequence
-from itertools import chain
+from itertools import chain, takewhile
 from typing import Literal, NamedTuple
 
-from brokerdemo.testing.judge.matching import Match, TopicRecord, parts_of, texts_of
+from brokerdemo.testing.judge.matching import RECORDS_SHOWN, Match, TopicRecord, parts_of, texts_of
 
 type Groups = Mapping[Hashable, list[TopicRecord]]
 """The records of one run, grouped by what identifies them in every run, such as their input."""
+VALUE_WIDTH = 60
 _SEPARATORS = re.compile(rb"[,;|\s]+")
 _SMALL_NUMBER = re.compile(rb"\d{1,9}(\.\d+)?")
 """A number that may be a counter. With ten digits or more, `_VOLATILE` takes it for a timestamp or an id."""
@@ -96,6 +98,53 @@ class FieldChange(NamedTuple):
     """The name of the header or the JSON field, or the index of the word."""
     content: bytes | None
     clean_content: bytes | None
+
+    @property
+    def field_name(self) -> str:
+        """A name such as `the field total`, `the key`, or `word 5 of the value` for text that is not JSON."""
+        if self.part == "value":
+            return f"word {int(self.name) + 1} of the value"
+        return f"the {self.part} {self.name}".rstrip()
+
+
+class WrongOutput(NamedTuple):
+    """An output that differs from that of the runs without faults."""
+
+    written: TopicRecord
+    in_clean_runs: TopicRecord
+    changes: tuple[FieldChange, ...]
+    is_result: bool
+    """False if it differs only in fields that are constant without a fault."""
+
+    def __str__(self) -> str:
+        """Return a text such as `invoices/0 offset 3: the field total is 7, not 5`."""
+        parts = [(change.field_name, change.content, change.clean_content) for change in self.changes[:RECORDS_SHOWN]]
+        if not parts:  # they differ in case or in spacing, which no field shows: `paid` instead of `Paid`
+            new, old = self.written, self.in_clean_runs
+            parts = [("the key", new.key, old.key), ("the value", new.value, old.value)]
+        return f"{self.written}: {'; '.join(_contrast(*part) for part in parts if part[1] != part[2])}"
+
+
+def _contrast(name: str, content: bytes | None, clean_content: bytes | None) -> str:
+    """Return a text such as `the field total is 7, not 5`. Long contents are shown from where they differ."""
+    new, old, skipped = content or b"", clean_content or b"", 0
+    if max(len(new), len(old)) > VALUE_WIDTH:
+        equal_bytes = sum(takewhile(bool, map(operator.eq, new, old, strict=False)))
+        skipped = max(0, equal_bytes - VALUE_WIDTH // 4)  # keep the end of that prefix as context
+
+    def shown(data: bytes | None) -> str:
+        if data is None:
+            return "absent"
+        if skipped:
+            return f"...{shortened(data[skipped:])}"
+        return shortened(data) or "empty"
+
+    return f"{name} is {shown(content)}, not {shown(clean_content)}"
+
+
+def shortened(data: bytes, width: int = VALUE_WIDTH) -> str:
+    text = data.decode(errors="backslashreplace")
+    return text if len(text) <= width else f"{text[: width - 3]}..."
 
 
 def changed_fields(record: TopicRecord, clean: TopicRecord, compared: Container[Field]) -> list[FieldChange]:
@@ -184,6 +233,15 @@ def stable_fields(samples: Sequence[Groups]) -> set[Field]:
     """Return the fields in which the clean runs agree for every group."""
     first, *others = map(_columns, samples)
     return {name for name, column in first.items() if all(other.get(name) == column for other in others)}
+
+
+def disputed_fields(witness: Groups, clean: Groups) -> set[Field]:
+    """Return the fields in which some group of a run that has met no fault lacks a content of the clean run."""
+    shared = {
+        group: clean[group] for group, records in witness.items() if group is not None and records and clean.get(group)
+    }
+    written = _columns(witness)
+    return {name for name, column in _columns(shared).items() if not column <= written.get(name, set())}
 
 
 def constant_fields(samples: Sequence[Groups]) -> dict[Field, bytes]:

@@ -5,7 +5,8 @@ passes that on to its parts, which each answer one kind of question.
 """
 
 from collections import defaultdict, deque
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
+from copy import copy
 
 from brokerdemo.common.durations import NS_PER_MS
 from brokerdemo.common.topic_partition import TopicPartition
@@ -183,6 +184,18 @@ class ProgramHistory:
 
     # --- questions about the requests, or about several parts
 
+    def of_this_fault(self) -> ProgramHistory:
+        """Return a view that keeps the times and the activity of the current fault when the next one begins."""
+        view = copy(self)
+        view.routine, view.waits = copy(self.routine), copy(self.waits)
+        return view
+
+    @property
+    def topics(self) -> set[str]:
+        """The topics that the clients have written, or that a group has read."""
+        partitions = [*self.writes.partitions, *(key for group in self.reads.groups.values() for key in group.cursors)]
+        return {partition.topic for partition in partitions}
+
     def sent(self, api: str, since_ns: int = 0) -> list[LogEntry]:
         """Return the first entry of each request of one type that arrived after `since_ns`.
 
@@ -205,6 +218,16 @@ class ProgramHistory:
         """How long the brokers may make a new instance wait for the session or the transaction of a killed one."""
         members = (member for group in self.reads.groups.values() for member in group.members.values())
         return max([self.transaction_timeout_ns, *(member.session_timeout_ns for member in members)])
+
+    def uncommitted_in(self, topics: Container[str]) -> bool:
+        """Return whether a group that reads one of these topics has yet to commit one of the program's records."""
+        latest = {batch.partition: batch for batch in self.writes.batches if batch.is_delivered}
+        return any(
+            self.reads.is_read_by_group(partition.topic)
+            and self.reads.committed(partition) < batch.offset + batch.records
+            for partition, batch in latest.items()
+            if partition.topic in topics
+        )
 
     def has_committed(self, inputs: Mapping[TopicPartition, int]) -> bool:
         """Return whether the running program has committed its input up to these offsets.

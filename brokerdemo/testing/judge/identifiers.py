@@ -9,10 +9,10 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from brokerdemo.common.errors import ClusterError, Code
-from brokerdemo.testing.judge.findings import RECORDS_SHOWN
 from brokerdemo.testing.judge.matching import (
     ID_TAG,
     KEY_CHARACTERS_SHOWN,
+    RECORDS_SHOWN,
     Match,
     Matcher,
     Matching,
@@ -135,6 +135,10 @@ class Identifiers:
     def matcher(self) -> Matcher:
         """Return a new matcher, which uses the user's ids or else infers them."""
         return _ByUsersIds(self) if self._id_of else _ByInference(self, self._id_field)
+
+    def raw(self) -> Identifiers:
+        """Return a reader of the same run that uses none of the user's ids and functions."""
+        return Identifiers(self._fed_numbers, samples=self._fed_ids)
 
     def prepare(self, records: Iterable[TopicRecord]) -> None:
         """Call the user's functions for these records now, so that later questions about them are quick."""

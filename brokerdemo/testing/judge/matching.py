@@ -24,6 +24,7 @@ WORDS_MAX = 24
 FAN_OUT_MAX = 20
 """The most outputs per input that may share an identifier. A more common value is a quantity or a category."""
 KEY_CHARACTERS_SHOWN = 40
+RECORDS_SHOWN = 3
 SETTLED_OUTPUTS = 200
 """Once a `Matcher` has seen this many outputs, it keeps its choice of identifier instead of choosing again."""
 ID_TAG = "--id"

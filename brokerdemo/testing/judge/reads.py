@@ -460,6 +460,13 @@ class Reads:
 
     # --- conclusions
 
+    def is_read_by_group(self, topic: str) -> bool:
+        return any(group.has_started_in(topic) for group in self.groups.values())
+
+    def committed(self, partition: TopicPartition) -> int:
+        """Return the offset of the group that is furthest ahead. One that has not read the partition is at 0."""
+        return max(group.cursors.get(partition, Cursor()).committed for group in self.groups.values())
+
     def members_since(self, t_ns: int) -> dict[str, Member]:
         """Return the group members that first joined after this time, by member id."""
         members = (pair for group in self.groups.values() for pair in group.members.items())
@@ -482,9 +489,8 @@ class Reads:
 
     def consumed_until(self, partition: TopicPartition) -> int:
         """Return the offset up to which a partition was committed or, if no group commits its topic, fetched."""
-        # The reader that is furthest ahead decides. One that has not read this partition counts as being at 0.
         if partition.topic in self.committed_topics:
-            return max(group.cursors.get(partition, Cursor()).committed for group in self.groups.values())
+            return self.committed(partition)
         return max((cursor.end for key, cursor in self._by_connection.items() if key.partition == partition), default=0)
 
     def skipped(self, group: Group, partition: TopicPartition, log_start: int = 0) -> list[Range]:

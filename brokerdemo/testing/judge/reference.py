@@ -6,24 +6,27 @@ fail once one record is removed from it. A topic for which no method passes the 
 """
 
 from collections import Counter, defaultdict
-from collections.abc import Callable, Container, Hashable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Container, Hashable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import lru_cache, partial
 from itertools import chain, compress, cycle, islice, pairwise
 from typing import NamedTuple
 
+from brokerdemo.common.plurals import noun_for
 from brokerdemo.testing.judge.content import (
     Field,
     Groups,
     Shapes,
     broken_constants,
     constant_fields,
+    disputed_fields,
     exact,
     fields,
     result_fields,
     stable_fields,
 )
-from brokerdemo.testing.judge.matching import Match, Matcher, TopicRecord, match
+from brokerdemo.testing.judge.matching import Matcher, TopicRecord, match
+from brokerdemo.testing.judge.totals import Totals
 
 type Records = Sequence[TopicRecord]
 type Content = Callable[[TopicRecord], Hashable]
@@ -48,21 +51,29 @@ class Difference:
     topic: str
     is_counted: bool = False
     """True if the records cannot be told apart, so that only the number of missing ones is certain."""
-    matches: list[Match] = field(default_factory=list)
-    """The outputs of each input. An input that must have two outputs is listed twice in the `inputs` of its match."""
+    outputs: dict[TopicRecord, list[TopicRecord]] = field(default_factory=dict)
+    """The outputs of each input that has any in a clean run. Empty if the outputs do not name their inputs."""
     missing: list[TopicRecord] = field(default_factory=list)
     twice: list[TopicRecord] = field(default_factory=list)
+    surplus: list[TopicRecord] = field(default_factory=list)
+    """For each item of `twice`, the output that is one too many."""
     unexpected: list[TopicRecord] = field(default_factory=list)
     """Additional records that no clean run wrote."""
     changed: list[WrongContent] = field(default_factory=list)
     compared: set[Field] = field(default_factory=set)
     """The fields by which the `changed` records were found to be wrong. They may differ in others too, such as ids."""
-    has_wrong_results: bool = False
+    since: dict[TopicRecord, TopicRecord] = field(default_factory=dict)
+    """For a `changed` record that is the peak of a total, the output from which on that total has differed."""
+    is_result: bool = False
     """True if a record differs in more than the fields that are constant in the clean runs."""
     doubt: str = ""
     """Why the comparison proves nothing for this run."""
     may_depend_on_timing: bool = False
     """True if another clean run could show that the difference has nothing to do with the fault."""
+
+    @property
+    def is_wrong(self) -> bool:
+        return bool(self.missing or self.changed)
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,6 +99,14 @@ class _Group(NamedTuple):
     """The largest number of records that the group has in a clean run."""
 
 
+class _Known(NamedTuple):
+    """What is known of the one run that a reference is made for."""
+
+    by_input: _Method
+    witness: Records
+    keeps_numbers: bool
+
+
 _NO_METHOD = _Method("", lambda _: {})
 
 
@@ -109,10 +128,12 @@ class Reference:
         *,
         has_check: bool,
         may_renumber: bool = False,
+        known: _Known | None = None,
     ) -> None:
         assert samples, "a reference needs a clean run"
         self.topic = topic
-        self._inputs = inputs
+        self.inputs = inputs
+        self._known = known
         self._samples = samples
         self._id_field = id_field
         self._may_renumber = may_renumber
@@ -128,29 +149,70 @@ class Reference:
         """The fields in which the clean runs agree on the last record of every key."""
         self._has_last_values = all(record.key for record in self._clean) and _agree(map(self._last_values, samples))
         """True if every record has a key, and each key ends with the same `_last_fields` in all clean runs."""
-        self._by_input = _by_identifier(inputs, self._clean, id_field)
+        self._by_input = known.by_input if known else _by_identifier(inputs, self._clean, id_field)
         """The method that ties outputs to inputs, or None if they share no identifier."""
         # With `--id-field`, the user allows the content to differ from the clean runs, so no field must stay constant.
         self._constants = {} if id_field else constant_fields(list(map(_by_content, samples)))
         self.method = self._choose_method(has_check)
         """The description of the comparison for the user, or an empty string if the topic cannot be judged."""
 
+    @classmethod
+    def by_sources(
+        cls,
+        topic: str,
+        sources: Mapping[TopicRecord, Records],
+        samples: Sequence[Records],
+        witness: Records,
+        *,
+        keeps_numbers: bool,
+    ) -> Reference:
+        """Return the reference for the contents of one run, given the inputs of each output of all runs.
+
+        `witness` is what that run wrote before its first fault. A field in which that differs from the samples is not
+        compared, because it depends on the clock, on chance, or on a database that the instances share.
+        """
+
+        def groups(records: Records) -> Groups:
+            by_input: defaultdict[Hashable, list[TopicRecord]] = defaultdict(list)
+            for record in records:
+                for source in sources[record]:
+                    by_input[source].append(record)
+            return dict(by_input)
+
+        common = set.intersection(*(set(groups(sample)) for sample in samples))
+        samples = [[record for record in sample if common.issuperset(sources[record])] for sample in samples]
+        known = _Known(_Method("by their inputs", groups, is_by_input=True), witness, keeps_numbers)
+        return cls(topic, [], samples, None, has_check=False, may_renumber=True, known=known)
+
     def _choose_method(self, has_check: bool) -> str:
         """Adopt the strongest method that passes the self-test, and return its description."""
         for method in self._methods(has_check):
             self._adopt(method)
-            if all(not self.compare(sample).missing and self._notices_a_loss(sample) for sample in self._samples):
+            if self._known or all(map(self._passes_self_test, self._samples)):
                 # If the clean runs are identical, the identifier only names the records, and the contents are checked.
                 return BY_CONTENT if self._is_exact and method.is_by_input else method.name
         self._method = _NO_METHOD
         return BY_CHECK if has_check and not self._do_samples_contradict else ""
+
+    def _passes_self_test(self, sample: Records) -> bool:
+        return not self.compare(sample).missing and self._notices_a_loss(sample)
 
     def _adopt(self, method: _Method) -> None:
         """Make `compare` use a method, and group the clean runs with it."""
         self._method = method
         self._sample_groups = list(map(method.groups, self._samples))
         self._clean_groups = method.groups(self._clean)
-        self._result_fields = result_fields(self._sample_groups)
+        witness = self._known.witness if self._known else ()
+        self._disputed = disputed_fields(method.groups(witness), self._clean_groups) if witness else set()
+        self._result_fields = result_fields(self._sample_groups) - self._disputed
+        self._totals = Totals(
+            # With `--id-field`, the user allows the content to differ from the clean runs.
+            list(zip(self._samples, self._sample_groups, strict=True))
+            if method.is_by_input and not self._id_field
+            else [((), {})],
+            (witness, method.groups(witness) if witness else {}),
+            keeps_numbers=bool(self._known and self._known.keeps_numbers),
+        )
         # The checks need the fields of each record several times. The cache holds the records of about eight runs.
         self._results = lru_cache(8 * len(self._clean))(partial(self._shapes.fields, only=self._result_fields))
         """Returns the result fields of a record, with their contents."""
@@ -171,7 +233,27 @@ class Reference:
         """True if some input may have no record in this topic."""
         tied = self.tied_inputs
         # The number of records alone can mislead: of twelve inputs, six may have two outputs each, and the others none.
-        return self._is_reduced or (tied is not None and len(tied) < len(self._inputs))
+        return self._is_reduced or (tied is not None and len(tied) < len(self.inputs))
+
+    @property
+    def uncompared_parts(self) -> list[str]:
+        """The parts of the records that vary without a fault, such as `the field ref`."""
+        compared = (stable_fields(self._sample_groups) - self._disputed) | self._totals.compared
+        labels = {name.label for record in self._clean for name, _ in fields(record) if name.mode == "masked"}
+        labels -= {name.label for name in compared if name.mode != "present"}
+        names = sorted(label.removeprefix("field ") for label in labels if label.startswith("field "))
+        parts = [f"the {noun_for(len(names), 'field')} {', '.join(names)}"] if names else []
+        parts += sorted(f"the {label.strip()}" for label in labels if label.startswith(("key", "header")))
+        # The words of a value that is not JSON have no names.
+        return parts + ["part of the value"] * any(label.startswith("value") for label in labels)
+
+    @property
+    def tells_outputs_apart(self) -> bool:
+        """False if some records look alike and are only counted, so that a duplicate and a loss can hide each other."""
+        if self._method.is_counted:
+            return self._are_distinct
+        # Equal records may belong to different inputs.
+        return self._method.is_by_input or not self.inputs or all(len(each) < 2 for each in self._clean_groups.values())
 
     @property
     def shows_duplicates(self) -> bool:
@@ -192,7 +274,7 @@ class Reference:
         Example: one clean run wrote twelve invoices, and another wrote eleven or none. A check cannot make up for that.
         """
         # A plain producer has no inputs to disagree on.
-        if not self._inputs:
+        if not self.inputs:
             return False
         has_empty_run = not all(self._samples)
         if self.is_reduced:  # the output of a batch may name only one of its inputs, and any one
@@ -207,7 +289,7 @@ class Reference:
         if by_input and by_input.is_by_input:
             yield by_input
         # Outputs that are not tied to their inputs, such as the sums of batches, are left to the user's check.
-        are_untied = bool(self._inputs) and (by_input is None or self._is_reduced)
+        are_untied = bool(self.inputs) and (by_input is None or self._is_reduced)
         if has_check and are_untied:
             return
         # All clean runs wrote the same records.
@@ -274,15 +356,14 @@ class Reference:
         if self._method is _NO_METHOD:
             return difference
         groups = list(self._groups(records))
-        difference.matches = [
-            Match(group.required, group.actual) for group in groups if self._is_of_one_input(group.key, group.most)
-        ]
+        tied = (group for group in groups if self._is_of_one_input(group.key, group.most))
+        difference.outputs = {group.required[0]: group.actual for group in tied}
         _check_nothing_is_missing(difference, groups)
         _check_nothing_is_repeated(difference, groups)
         _check_nothing_is_unexpected(difference, groups)
-        self._check_results_are_right(difference, groups)
+        self._check_results_are_right(difference, groups, records)
         self._check_last_values_are_right(difference, records)
-        difference.has_wrong_results = bool(difference.changed)
+        difference.is_result = bool(difference.changed)
         self._check_constants_are_kept(difference, groups)
         self._check_comparison_is_conclusive(difference)
         difference.may_depend_on_timing = self._may_depend_on_timing(difference)
@@ -329,19 +410,29 @@ class Reference:
             if is_tied and self._clean_groups.get(group.key) and len(group.actual) >= len(group.required):
                 yield group
 
-    def _check_results_are_right(self, difference: Difference, groups: Sequence[_Group]) -> None:
-        """Check that each record has the results that the clean runs have computed for its input."""
+    def _check_results_are_right(self, difference: Difference, groups: Sequence[_Group], records: Records) -> None:
+        """Check that each record has the results that the clean runs have computed for its input.
+
+        If the run has taken its inputs in another order, a running total only has to reach the same peak.
+        """
+        is_reordered, peaks = self._totals.compare(records, {group.key: group.actual for group in groups})
+        ignored = self._totals.labels if is_reordered else set()
         for group in self._with_comparable_content(groups):
-            difference.changed += self._wrong_contents(group.key, group.actual)
-        difference.compared = set(self._result_fields)
+            difference.changed += self._wrong_contents(group.key, group.actual, ignored)
+        difference.compared = {name for name in self._result_fields if name.label not in ignored}
         if self._compares_exactly:  # then any field of the records may be the one that differs
             difference.compared |= {name for record in chain(*difference.changed) for name, _ in fields(record)}
+        if peaks and not difference.changed:
+            difference.changed = [WrongContent(peak.written, peak.in_clean_runs) for peak in peaks]
+            difference.compared = {peak.field for peak in peaks}
+            difference.since = {peak.written: peak.since for peak in peaks}
 
     def _check_constants_are_kept(self, difference: Difference, groups: Sequence[_Group]) -> None:
         """Check that a field which never varies in the clean runs has that value, except in surplus copies."""
         if difference.changed:
             return  # wrong results explain more
-        constants, difference.compared = self._constants, set()
+        constants = {name: text for name, text in self._constants.items() if name not in self._disputed}
+        difference.compared = set()
         for key, actual, required, _ in self._with_comparable_content(groups):
             broken = [broken_constants(self._shapes.fields(record, constants), constants) for record in actual]
             wrong = list(compress(actual, broken))
@@ -358,14 +449,14 @@ class Reference:
         """
         method = self._method
         # Example: twelve inputs have 25 outputs, so at least one output belongs to no input.
-        has_unrelated_records = bool(self._inputs) and len(self._clean) % len(self._inputs) != 0
-        if method.is_counted and difference.twice and not self._are_distinct:
-            difference.doubt = f"{self.topic} is only counted, so its duplicates could hide a loss"
+        has_unrelated_records = bool(self.inputs) and len(self._clean) % len(self.inputs) != 0
+        if difference.twice and not self.tells_outputs_apart:
+            difference.doubt = f"{self.topic} is only counted, so its surplus outputs may hide a loss"
         elif method.name == BY_COUNTING and has_unrelated_records and not self._are_distinct:
             difference.doubt = f"{self.topic} is only counted, and has records for no input that could hide a loss"
         elif self._is_reduced and difference.missing and difference.unexpected:
             difference.doubt = f"{self.topic} has other records than in the clean runs, as if its input was regrouped"
-            difference.missing, difference.matches = [], []
+            difference.missing, difference.outputs = [], {}
 
     @property
     def _are_distinct(self) -> bool:
@@ -378,9 +469,14 @@ class Reference:
         common = set.intersection(*(set(map(content, groups.get(group, ()))) for groups in self._sample_groups))
         return {content(record): record for record in self._clean_groups[group] if content(record) in common}
 
-    def _wrong_contents(self, group: Hashable, actual: Records) -> list[WrongContent]:
+    def _wrong_contents(self, group: Hashable, actual: Records, ignored: set[str]) -> list[WrongContent]:
         """Return the records of a group whose content is wrong, each with the record that the clean runs have."""
-        content = exact if self._compares_exactly else self._results
+
+        def results(record: TopicRecord) -> frozenset[tuple[Field, bytes]]:
+            every = self._results(record)
+            return frozenset(result for result in every if result[0].label not in ignored) if ignored else every
+
+        content: Content = exact if self._compares_exactly and not ignored else results
         written, needed = set(map(content, actual)), self._needed(group, content)
         # With `--id-field`, the user allows the content to differ from the clean runs. The group is then wrong only if
         # it has nothing but known contents and lacks one of them, such as line 1 of an order twice and no line 2.
@@ -397,7 +493,7 @@ class Reference:
         return [
             WrongContent(record, self._clean_groups[group][0])
             for record in actual
-            if not self._results(record) <= self._clean_results
+            if not results(record) <= self._clean_results
         ]
 
     def _last_content(self, record: TopicRecord) -> Hashable:
@@ -514,7 +610,7 @@ class Reference:
         the surplus records of that other topic. Return those of them that replace a missing record.
         """
         # The missing records are named by their inputs if those are known, and otherwise by a clean run's records.
-        matching = match(self._inputs if difference.matches else self._clean, records)
+        matching = match(self.inputs if difference.outputs else self._clean, records)
         if matching.only_counted:
             if len(records) < len(difference.missing):
                 return []  # whichever records these replace, some are lost
@@ -523,7 +619,7 @@ class Reference:
         for originals, replacements in matching.matches:
             missing = [record for record in difference.missing if record in originals]
             for original, replacement in zip(missing, replacements, strict=False):
-                _stop_requiring(original, difference)
+                difference.missing.remove(original)
                 accepted.append(replacement)
         return accepted
 
@@ -542,15 +638,6 @@ def _drop_intermediate_values(
     difference.unexpected = [record for record in difference.unexpected if record.key not in known_keys]
 
 
-def _stop_requiring(missing: TopicRecord, difference: Difference) -> None:
-    """Take a record off the missing ones, and off the inputs whose commit needs an output in this topic."""
-    difference.missing.remove(missing)
-    for inputs, _ in difference.matches:
-        if missing in inputs:
-            inputs.remove(missing)
-            return
-
-
 def _check_nothing_is_missing(difference: Difference, groups: Sequence[_Group]) -> None:
     """Check that each group has all of its required records."""
     difference.missing = [name for group in groups for name in group.required[len(group.actual) :]]
@@ -563,6 +650,7 @@ def _check_nothing_is_repeated(difference: Difference, groups: Sequence[_Group])
         # A group that requires nothing is in no clean run, so its records are unexpected and not repeated.
         if group.required and surplus > 0:
             difference.twice += [group.required[0]] * surplus
+            difference.surplus += group.actual[-surplus:]
 
 
 def _check_nothing_is_unexpected(difference: Difference, groups: Sequence[_Group]) -> None:

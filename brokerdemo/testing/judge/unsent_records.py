@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from brokerdemo.common.durations import NS_PER_S
 from brokerdemo.common.plurals import plural
-from brokerdemo.testing.judge.expectations import Comparison
+from brokerdemo.testing.judge.findings import Comparison
 from brokerdemo.testing.judge.history import ProgramHistory
 from brokerdemo.testing.judge.matching import TopicRecord
 from brokerdemo.testing.judge.records import SentBatch
@@ -35,7 +35,7 @@ def explain_expiry(comparison: Comparison, history: ProgramHistory, downtime: Do
         return None
     fetches_ns = []
     for violation in comparison.gone:
-        fetched_ns = _first_fetched_ns(violation.record, history)
+        fetched_ns = _first_fetched_ns(violation.trace.record, history)
         if fetched_ns is None or fetched_ns > downtime.ended_ns - QUEUED_NS_MIN:
             return None  # this input did not have to wait for the failover, so something else loses records
         if violation.committed_ns < downtime.began_ns:

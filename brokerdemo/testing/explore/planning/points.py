@@ -29,7 +29,7 @@ from brokerdemo.testing.explore.planning.destination import (
     DestinationPoint,
     Request,
 )
-from brokerdemo.testing.judge.expectations import Comparison
+from brokerdemo.testing.judge.findings import Comparison
 from brokerdemo.testing.judge.history import ProgramHistory
 from brokerdemo.testing.judge.known_bugs import always_hangs_at
 
@@ -181,7 +181,7 @@ def _writes_after_their_commit(history: ProgramHistory, comparison: Comparison) 
     delays_ns = {}
     for violation in comparison.at_risk:
         # This only narrows the types: an input is at risk only if the program has sent an output for it.
-        if violation.output and (batch := violation.output.batch):
+        if violation.trace.output and (batch := violation.trace.output.batch):
             # The number of the request that first carried the batch. Later times in `sent_ns` are retries.
             nth = sum(write.t_ns <= batch.first_sent_ns for write in writes)
             delays_ns[nth] = batch.first_sent_ns - violation.committed_ns

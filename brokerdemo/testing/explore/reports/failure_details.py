@@ -1,16 +1,13 @@
 """Describes one failed run: its symptoms, the evidence for each, and how to reproduce it."""
 
-import operator
 import shlex
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
-from itertools import takewhile
 
 from brokerdemo.common.durations import NS_PER_S
 from brokerdemo.common.plurals import plural, some
 from brokerdemo.common.visible_text import visible_line
 from brokerdemo.kafka.request_faults import INPUT, Action
-from brokerdemo.observe.waterfall import cut
 from brokerdemo.testing.explore.state.run import Run
 from brokerdemo.testing.explore.state.run_states import RunState
 from brokerdemo.testing.explore.state.timed_commit import is_aimed_at_commit, records_fetched_before_commit
@@ -18,16 +15,14 @@ from brokerdemo.testing.explore.verdicts.evidence import doubts, refusals_in_out
 from brokerdemo.testing.explore.verdicts.long_waits import may_have_ended_too_soon
 from brokerdemo.testing.explore.verdicts.outcomes import Outcome, Status
 from brokerdemo.testing.judge.advice import advise_on_symptoms
-from brokerdemo.testing.judge.content import FieldChange, changed_fields
-from brokerdemo.testing.judge.findings import records_were
+from brokerdemo.testing.judge.content import VALUE_WIDTH, shortened
+from brokerdemo.testing.judge.findings import Comparison, records_were
 from brokerdemo.testing.judge.matching import TopicRecord, parts_of
 from brokerdemo.testing.judge.outages import ProgramInOutage, advise_on_outage
-from brokerdemo.testing.judge.reference import Difference
 from brokerdemo.testing.judge.suggestion import Advice
 from brokerdemo.testing.judge.unsent_records import Downtime
 
 RECORDS_NAMED = 3
-VALUE_WIDTH = 60
 
 
 type Lines = Iterator[tuple[str, str]]
@@ -74,65 +69,55 @@ def details(outcome: Outcome[Run]) -> list[str]:
 
 def _on_records(outcome: Outcome[Run]) -> Lines:
     """Yield the lines about the records and znodes that are lost, repeated, wrong or out of order."""
-    run, failures, differences = outcome.run, outcome.evidence.failures, outcome.run.kafka.output.findings.differences
+    run, failures, comparisons = outcome.run, outcome.evidence.failures, outcome.run.kafka.output.findings.comparisons
     for name, records in affected(outcome):
         yield name, _named(records)
     if any(record.partition < 0 for record in run.kafka.output.findings.gone):  # it was never in a topic
         yield "note", "these inputs had been accepted: the feed command exited with 0"
-    for difference in differences:
-        if "lost" in failures and difference.is_counted and difference.missing:
-            yield "note", f"{difference.topic} is only counted, so the lost records may be others than these"
+    for comparison in comparisons:
+        if "lost" in failures and comparison.gone and not comparison.sight.tells_outputs_apart:
+            yield (
+                "note",
+                f"{comparison.expectation.outputs} is only counted, so the lost records may be others than these",
+            )
     for text in run.wrong_znodes[:RECORDS_NAMED]:
         yield "tree", text
     # In an unfinished run these differences are no failure, because its last values are out of date.
     if "changed" in failures:
-        for difference in differences:
-            yield from _on_wrong_content(difference)
+        for comparison in comparisons:
+            yield from _on_wrong_content(comparison)
         yield "surplus", _named(surplus(run))
-    for reordering in run.kafka.output.reordered[:RECORDS_NAMED]:
+    for reordering in run.kafka.output.findings.reordered[:RECORDS_NAMED]:
         yield "order", f"{reordering.too_soon} came before {reordering.overtaken}"
 
 
-def _on_wrong_content(difference: Difference) -> Lines:
+def _on_wrong_content(comparison: Comparison) -> Lines:
     """Yield the fields in which the first wrong records of a topic differ, and what to do if that is harmless."""
-    if not difference.changed:
+    named = [wrong for fate in comparison.fates for wrong in fate.trace.wrong][:RECORDS_NAMED]
+    if not named:
         return
-    field_names: list[str] = []
-    for record, clean in difference.changed[:RECORDS_NAMED]:
-        changes = changed_fields(record, clean, difference.compared)
-        field_names += map(_field_name, changes)
-        yield "wrong", f"{record}: {'; '.join(_contrasts(record, clean, changes))}"
-    first = difference.changed[0]
-    is_json = any((record.value or b"").startswith(b"{") for record in (first.written, first.in_clean_runs))
+    yield from (("wrong", str(wrong)) for wrong in named)
+    is_json = any((record.value or b"").startswith(b"{") for record in (named[0].written, named[0].in_clean_runs))
     # `--id-field` names a JSON field, and has an effect only if outputs are matched to inputs.
-    if difference.matches and is_json:
-        do = f"compare only an identifier with --id-field {_id_field(difference)}"
+    if comparison.sight.names_inputs and is_json:
+        do = f"compare only an identifier with --id-field {_id_field(comparison)}"
     else:
         do = "give it a fixed value while you explore"
-    agreed = some(dict.fromkeys(field_names), RECORDS_NAMED) or "this content"
+    field_names = dict.fromkeys(change.field_name for wrong in named for change in wrong.changes)
+    agreed = some(field_names, RECORDS_NAMED) or "this content"
     yield "note", f"the clean runs agree on {agreed}; if a fault may change it, as it does a lag, {do}"
 
 
-def _id_field(difference: Difference) -> str:
+def _id_field(comparison: Comparison) -> str:
     """Return a JSON field that tells the outputs apart and repeats a word of their inputs, or else `NAME`."""
     contents: defaultdict[str, set[str]] = defaultdict(set)
-    answered = [match for match in difference.matches if match.outputs]
-    for inputs, outputs in answered:
-        words = {word for _, _, text in parts_of(inputs[0]) for word in (text, *text.split())}
-        for part, name, text in parts_of(outputs[0]):
+    answered = [fate.trace for fate in comparison.fates if fate.trace.outputs]
+    for trace in answered:
+        words = {word for _, _, text in parts_of(trace.record) for word in (text, *text.split())}
+        for part, name, text in parts_of(trace.outputs[0]):
             if part == "field" and text in words:
                 contents[name].add(text)
     return next((name for name, texts in contents.items() if len(texts) == len(answered)), "NAME")
-
-
-def _contrasts(record: TopicRecord, clean: TopicRecord, changes: Sequence[FieldChange]) -> list[str]:
-    """Return a text for each of the first `changes` between a record and its counterpart in the clean runs."""
-    if changes:
-        first_changes = changes[:RECORDS_NAMED]
-        return [_contrast(_field_name(change), change.content, change.clean_content) for change in first_changes]
-    # They differ in case or in spacing, which no field shows: `paid` instead of `Paid`.
-    parts = (("the key", record.key, clean.key), ("the value", record.value, clean.value))
-    return [_contrast(name, new, old) for name, new, old in parts if new != old]
 
 
 def _on_process(outcome: Outcome[Run]) -> Lines:
@@ -323,37 +308,9 @@ def affected(outcome: Outcome[Run]) -> list[tuple[str, Sequence[TopicRecord]]]:
     return [(name, records) for name, records in named if records]
 
 
-def _field_name(change: FieldChange) -> str:
-    """Return a name such as `the field total`, `the key`, or `word 5 of the value` for text that is not JSON."""
-    if change.part == "value":
-        return f"word {int(change.name) + 1} of the value"
-    return f"the {change.part} {change.name}".rstrip()
-
-
-def _contrast(name: str, content: bytes | None, clean_content: bytes | None) -> str:
-    """Return a text such as `the field total is 7, not 5`. Long contents are shown from where they differ."""
-    new, old, skipped = content or b"", clean_content or b"", 0
-    if max(len(new), len(old)) > VALUE_WIDTH:
-        equal_bytes = sum(takewhile(bool, map(operator.eq, new, old, strict=False)))
-        skipped = max(0, equal_bytes - VALUE_WIDTH // 4)  # keep the end of that prefix as context
-
-    def shown(data: bytes | None) -> str:
-        if data is None:
-            return "absent"
-        if skipped:
-            return f"...{_text(data[skipped:])}"
-        return _text(data) or "empty"
-
-    return f"{name} is {shown(content)}, not {shown(clean_content)}"
-
-
-def _text(data: bytes, width: int = VALUE_WIDTH) -> str:
-    return cut(data.decode(errors="backslashreplace"), width, unicode=False)
-
-
 def _named(records: Sequence[TopicRecord]) -> str:
     """Name the first few records with their values, such as `orders/0 offset 3 key 'anna' (100004)`."""
     width = VALUE_WIDTH // 2
-    names = (f"{record} ({_text(record.value, width)})" if record.value else str(record) for record in records)
+    names = (f"{record} ({shortened(record.value, width)})" if record.value else str(record) for record in records)
     # A record is listed once for each surplus copy or missing output, but is named only once.
     return some(dict.fromkeys(names), RECORDS_NAMED)

@@ -575,7 +575,7 @@ class Execution:
         fed = kafka.input.records_fed
         inputs = [record for records in (kafka.input.records, *kafka.plan.other_inputs) for record in records[:fed]]
         inputs = [record._replace(topic=DELIVERED) if record.partition < 0 else record for record in inputs]
-        written = kafka.output.findings.outputs
+        written = kafka.output.records
         topics = sorted(kafka.plan.expected_outputs if kafka.plan.writes else written)
         outputs = [record for topic in topics for record in written.get(topic, ())]
         failure = await self._runner.check(check, range(fed), inputs, outputs, self._helper_within_s)

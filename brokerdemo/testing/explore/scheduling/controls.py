@@ -203,7 +203,7 @@ class Controls:
             return False  # without our value, the program would inherit the address of somebody's server
         if not any(run.zookeeper.is_used for run in runs):
             return False
-        has_done_nothing = not any(run.zookeeper.tree or run.kafka.output.findings.outputs for run in runs)
+        has_done_nothing = not any(run.zookeeper.tree or run.kafka.output.records for run in runs)
         # If there is a check and it has passed, the program has done its work elsewhere, such as in a database.
         return self._problem(runs) is not None or (has_done_nothing and not self._clean.plan.has_check)
 
@@ -354,8 +354,7 @@ class Controls:
         for run in runs:
             self._clean.compare(run)
             # Programs that share their input miss records or repeat them. A repeat counts even without `--once`.
-            has_repeats = any(difference.twice for difference in run.kafka.output.findings.differences)
-            if has_repeats or not run.kafka.output.is_all_found:
+            if run.kafka.output.findings.duplicates or not run.kafka.output.is_all_found:
                 return "a clean run wrote other records beside another one"
         return ""
 

@@ -209,5 +209,5 @@ def _works_rarely(kafka: KafkaObservations) -> bool:
 
     The wait can be skipped only if an output topic shows instead that the input has been processed.
     """
-    has_output_topic = bool(kafka.output.findings.differences)  # there is one element for each compared topic
+    has_output_topic = bool(kafka.output.findings.comparisons)  # there is one element for each compared topic
     return kafka.baseline.pause_ns > kafka.plan.within_ns and bool(kafka.input.topics) and has_output_topic

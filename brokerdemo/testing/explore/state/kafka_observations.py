@@ -107,10 +107,9 @@ class KafkaObservations(RunContext):
         Only then is a missing record lost. Otherwise the program is stuck, and might still write it.
         """
         self.note_progress()
-        self.output.compare(references, now_ns)
         # A program that never commits has no other way to claim that it is done than to exit or fall idle.
         has_claimed_by_ending = not has_failed and not self.finishes_by_commit
-        self.output.findings.is_complete = self.input.is_all_committed or has_claimed_by_ending
+        self.output.compare(references, now_ns, is_finished=self.input.is_all_committed or has_claimed_by_ending)
 
     # --- queries
 

@@ -519,7 +519,7 @@ class Run:
         """
         if self.point is None or self.state is not RunState.FINISHED or not self.kafka.ends_when_idle:
             return False
-        is_missing = any(difference.missing for difference in self.kafka.output.findings.differences)
+        is_missing = self.kafka.output.is_missing_records
         # If the program has been restarted, as after a kill, a new process has already had that chance.
         return is_missing and len(self.instances[FIRST].starts_ns) == 1
 

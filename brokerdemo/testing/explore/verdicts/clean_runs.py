@@ -28,9 +28,10 @@ from brokerdemo.testing.explore.zookeeper.clean_runs import ZooKeeperCleanRuns
 from brokerdemo.testing.explore.zookeeper.ownership import UsualOwnership
 from brokerdemo.testing.explore.zookeeper.tree import TreeReference
 from brokerdemo.testing.judge.content import masked
-from brokerdemo.testing.judge.expectations import Comparison, Expectation, compare_commits, outputs_in
-from brokerdemo.testing.judge.matching import ID_TAG, Match, Matching, TopicRecord, UnknownFieldError
-from brokerdemo.testing.judge.reference import BY_CHECK, BY_COUNTING, Reference
+from brokerdemo.testing.judge.fates import Kind as Fate
+from brokerdemo.testing.judge.findings import Comparison
+from brokerdemo.testing.judge.matching import ID_TAG, TopicRecord, UnknownFieldError
+from brokerdemo.testing.judge.reference import BY_CHECK, Reference
 
 PROBE_SAMPLE = 1
 """The number of the clean run that shows which requests to the destination one record causes."""
@@ -130,7 +131,7 @@ class CleanRuns:
 
     def check_description(self) -> None:
         """Raise ClusterError (usage) if the clean runs contradict `--id` or `--group`."""
-        written = (records for run in self._runs for records in run.kafka.output.findings.outputs.values())
+        written = (records for run in self._runs for records in run.kafka.output.records.values())
         outputs = [record for records in written for record in records if record.topic in self.plan.expected_outputs]
         if self.plan.has_ids and outputs and _ids(outputs).isdisjoint(_ids(self.plan.inputs)):
             examples = (
@@ -163,7 +164,7 @@ class CleanRuns:
 
         The offsets differ between runs if a feed command writes the input, or if an odd record is inserted.
         """
-        samples = [run.kafka.output.findings.outputs for run in self._runs]
+        samples = [run.kafka.output.records for run in self._runs]
         written = {topic for sample in samples for topic in sample if sample[topic]}
         topics = written - {record.topic for record in inputs[:1]}  # all inputs are in one topic, which is no output
         internal = self._internal_topics
@@ -192,45 +193,27 @@ class CleanRuns:
         run.compare(self.references_of(run), run.kafka.output.compared_ns)
 
     def commit_comparisons(self, run: Run) -> list[Comparison]:
-        """Return for each output topic whether a clean run committed any input before its output was acknowledged.
+        """Return the result of a run for each topic in which an early commit would show."""
+        outputs = {reference.topic for reference in self.outputs}
+        shown = (each for each in run.kafka.output.findings.comparisons if each.sight.early_commits)
+        # A topic of the program's own may have as many records as there are inputs by chance.
+        return [each for each in shown if each.sight.names_inputs or each.expectation.outputs in outputs]
 
-        If a topic has as many records as there are inputs, but nothing shows which input caused which record, they are
-        paired by order: the first commit of an input belongs to the first acknowledged output, and so on. Any other
-        topic whose records cannot be tied to inputs is left out. The run's findings are updated first.
-        """
-        self.compare(run)
-        kafka = run.kafka
-        comparisons = list(kafka.output.findings.comparisons)
-        compared = {comparison.expectation.outputs for comparison in comparisons}
-        for topic in sorted({reference.topic for reference in self.outputs} - compared):
-            outputs, inputs = outputs_in(topic, kafka.history, kafka.output.logs), list(kafka.input.records)
-            has_one_output_per_input = 0 < len(outputs) == len(inputs)
-            if has_one_output_per_input and inputs[0].topic in kafka.history.reads.committed_topics:
-                expectation = Expectation(topic, inputs[0].topic)
-                matching = Matching(BY_COUNTING, [Match(inputs, list(outputs))])
-                comparisons.append(
-                    compare_commits(expectation, matching, outputs, kafka.history, kafka.output.compared_ns)
-                )
-        return comparisons
+    def inputs_at_risk(self, run: Run) -> int:
+        return len({fate.record for comparison in self.commit_comparisons(run) for fate in comparison.at_risk})
 
     def early_commits(self) -> int | None:
         """Return the most inputs that a clean run committed before their output was safe, or None if none can tell.
 
-        The input of a program that has topics of its own may be safe in one of those, as in a repartition topic.
         With several input topics, an output may belong to the record of another one.
         """
         for run in self._runs:
             self.compare(run)
-        findings = [run.kafka.output.findings for run in self._runs]
-        if self._internal_topics - self._input_topics or self.plan.other_inputs:
+        comparisons = [each for run in self._runs for each in self.commit_comparisons(run) if each.group]
+        is_in_doubt = any(fate.may_be is Fate.AT_RISK for each in comparisons for fate in each.fates)
+        if not comparisons or is_in_doubt or self.plan.other_inputs:
             return None
-        if not any(found.comparisons for found in findings):
-            return None
-        return max(len(found.at_risk) for found in findings)
-
-    @property
-    def _input_topics(self) -> set[str]:
-        return {topic for run in self._runs for topic in run.kafka.input.topics}
+        return max(map(self.inputs_at_risk, self._runs))
 
     @property
     def shows_duplicates(self) -> bool:
@@ -480,7 +463,7 @@ def _status_topics(run: Run) -> set[str]:
     for batch in run.kafka.history.writes.batches:
         if batch.first_sent_ns < first_input_ns:
             written_before_input[batch.partition.topic] += batch.records
-    contents = {topic: set(map(masked, records)) for topic, records in run.kafka.output.findings.outputs.items()}
+    contents = {topic: set(map(masked, records)) for topic, records in run.kafka.output.records.items()}
     return {topic for topic in contents if 0 < len(contents[topic]) <= written_before_input[topic]}
 
 

@@ -6,6 +6,7 @@ from brokerdemo.testing.explore.planning.plan import FIRST, Kind
 from brokerdemo.testing.explore.state.run import Run
 from brokerdemo.testing.explore.state.run_states import RunState
 from brokerdemo.testing.explore.state.timed_commit import is_aimed_at_commit, records_fetched_before_commit
+from brokerdemo.testing.judge.fates import Kind as Fate
 from brokerdemo.testing.judge.known_bugs import hangs_by_chance
 from brokerdemo.testing.judge.matching import TopicRecord
 from brokerdemo.testing.judge.verdict import Evidence
@@ -16,10 +17,9 @@ def evidence_of(run: Run, *, is_compared: bool) -> Evidence:
     findings = run.kafka.output.findings
     has_failed = run.is_stuck or run.gave_up
     # Records that are missing while their input is uncommitted are not lost: the program has stopped too soon.
-    has_work_left = not findings.is_complete and any(difference.missing for difference in findings.differences)
+    has_work_left = bool(findings.pending)
     is_finished = not has_failed and not has_work_left and not run.needed_restart
-    wrong_values = sum(len(difference.changed) for difference in findings.differences)
-    changed = wrong_values + len(surplus(run)) + len(run.wrong_znodes)
+    changed = len(findings.wrong) + len(surplus(run)) + len(run.wrong_znodes)
     # A crash or a stall hides what these would have shown. That matters if the user accepts the crash or the stall.
     is_cut_short = has_failed and (bool(run.check_failure) or run.zookeeper.is_used)
     has_crashed = run.fault.second_has_crashed or not all(crash.is_allowed for crash in run.crashes)
@@ -31,7 +31,7 @@ def evidence_of(run: Run, *, is_compared: bool) -> Evidence:
         lost=len(findings.gone),
         twice=len(twice(run)),
         changed=changed if is_finished else 0,  # the last values of an unfinished run are out of date
-        reordered=len(run.kafka.output.reordered),
+        reordered=len(run.kafka.output.findings.reordered),
         check_failed=bool(run.check_failure) and not has_failed,  # a crash or a stall explains a failed check
         has_crashed=has_crashed,
     )
@@ -39,7 +39,7 @@ def evidence_of(run: Run, *, is_compared: bool) -> Evidence:
 
 def has_wrong_records(run: Run) -> bool:
     """Return whether a run has lost, repeated or reordered records, or has written additional ones, so far."""
-    return bool(run.kafka.output.findings.gone or twice(run) or surplus(run) or run.kafka.output.reordered)
+    return bool(run.kafka.output.findings.gone or twice(run) or surplus(run) or run.kafka.output.findings.reordered)
 
 
 def is_void(run: Run) -> bool:
@@ -93,10 +93,9 @@ def has_crashed_after_early_commit(run: Run) -> bool:
     """Return whether the program was killed between the commit of an input and the acknowledgement of its output."""
     killed_ns = run.kafka.history.killed_ns
     return any(
-        violation.committed_ns < killed_ns < violation.output.safe_ns
-        for comparison in run.kafka.output.findings.comparisons
-        for violation in comparison.at_risk
-        if violation.output  # an input that is at risk always has one
+        fate.committed_ns < killed_ns < fate.trace.output.safe_ns
+        for fate in run.kafka.output.findings.having(Fate.AT_RISK)
+        if fate.trace.output  # an input that is at risk always has one
     )
 
 
@@ -104,16 +103,15 @@ def has_recovered_early_commit(run: Run) -> bool:
     """Return whether the program, after it was killed, wrote the output of an input that it had already committed."""
     killed_ns = run.kafka.history.killed_ns
     return any(
-        violation.committed_ns < killed_ns < violation.output.batch.first_sent_ns
-        for comparison in run.kafka.output.findings.comparisons
-        for violation in comparison.at_risk
-        if violation.output and violation.output.batch
+        fate.committed_ns < killed_ns < fate.trace.output.batch.first_sent_ns
+        for fate in run.kafka.output.findings.having(Fate.AT_RISK)
+        if fate.trace.output and fate.trace.output.batch
     )
 
 
 def duplicates(run: Run) -> int:
     """Return the number of outputs that a run has repeated, whether or not it may."""
-    return sum(len(difference.twice) for difference in run.kafka.output.findings.differences)
+    return len(run.kafka.output.findings.duplicates)
 
 
 def may_depend_on_timing(run: Run) -> bool:
@@ -124,21 +122,21 @@ def may_depend_on_timing(run: Run) -> bool:
     # These count against what the clean runs have left so far, and another clean run may leave the same.
     if surplus(run) or run.wrong_znodes:
         return True
-    return any(difference.may_depend_on_timing for difference in run.kafka.output.findings.differences)
+    return run.kafka.output.findings.needs is not None
 
 
 def doubts(run: Run) -> list[str]:
     """Return the reasons why a loss could have gone unnoticed in a run."""
     if run.plan.has_check and run.baseline.can_check_fail:
         return []  # the check would have noticed it
-    return [difference.doubt for difference in run.kafka.output.findings.differences if difference.doubt]
+    return run.kafka.output.doubts
 
 
 def twice(run: Run) -> list[TopicRecord]:
     """Return the records that were written more than once, or an empty list if this run may repeat records."""
     if not _must_not_repeat(run):
         return []
-    repeated = (record for difference in run.kafka.output.findings.differences for record in difference.twice)
+    repeated = (fate.record for fate in run.kafka.output.findings.having(*Fate) for _ in fate.trace.repeats)
     return sorted(repeated, key=lambda record: record.position)
 
 
@@ -146,7 +144,7 @@ def surplus(run: Run) -> list[TopicRecord]:
     """Return the records that no clean run has written, or an empty list if this run may repeat records."""
     if not _must_not_repeat(run):
         return []
-    return [record for difference in run.kafka.output.findings.differences for record in difference.unexpected]
+    return [record for comparison in run.kafka.output.findings.comparisons for record in comparison.unexpected]
 
 
 def _must_not_repeat(run: Run) -> bool:

@@ -27,7 +27,9 @@ def may_have_ended_too_soon(run: Run, evidence: Evidence) -> bool:
     if run.state is not RunState.FINISHED or run.zookeeper.is_used:
         return False
     output = run.kafka.output
-    is_beyond_repair = bool(output.findings.lost or output.findings.skipped or twice(run) or output.reordered)
+    is_beyond_repair = bool(
+        output.findings.lost_writes or output.findings.skipped or twice(run) or output.findings.reordered
+    )
     if is_beyond_repair or evidence.has_crashed:
         return False  # no further output would undo that
     return _lacks_records(run) or evidence.check_failed

@@ -1,7 +1,8 @@
 """Reads the brokers' request logs and partition logs from disk, and passes them to the judge."""
 
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import NamedTuple
 
@@ -17,9 +18,12 @@ from brokerdemo.kafka.record_batch import CorruptBatchError
 from brokerdemo.kafka.request_log_entry import LogEntry
 from brokerdemo.testing.harness.clients.request_log_tail import RequestLogTail
 from brokerdemo.testing.harness.observation.observer import ClusterObserver
-from brokerdemo.testing.judge.expectations import Expectation, WrongExpectationError
-from brokerdemo.testing.judge.findings import Findings, Judge
+from brokerdemo.testing.judge.expectations import Service, WrongExpectationError
+from brokerdemo.testing.judge.fates import Kind
+from brokerdemo.testing.judge.findings import Findings
 from brokerdemo.testing.judge.history import ProgramHistory
+from brokerdemo.testing.judge.judging import judge
+from brokerdemo.testing.judge.observation import Observation
 from brokerdemo.testing.judge.records import Convert, Log, SentBatch
 
 POLL_S = 0.05
@@ -42,7 +46,7 @@ class RequestLogs:
     def __init__(
         self,
         cluster: ClusterObserver,
-        expectations: Sequence[Expectation] = (),
+        service: Service | None = None,
         *,
         start_ns: int,
         positions: Mapping[str, int] | None = None,
@@ -52,7 +56,8 @@ class RequestLogs:
         is_excluded: Callable[[LogEntry], bool] | None = None,
     ) -> None:
         self.history = ProgramHistory(time.time_ns() - time.monotonic_ns(), start_ns)
-        self.judge = Judge(self.history, expectations)
+        self.service = service or Service()
+        self._reported: list[Findings] = []
         self._cluster = cluster
         self._convert = convert
         self._is_excluded = is_excluded
@@ -79,23 +84,23 @@ class RequestLogs:
         self.read()
 
     async def findings(
-        self, may_retry: Callable[[SentBatch], bool], *, runs: bool = True, until_ns: int | None = None
+        self, may_retry: Callable[[SentBatch], bool], *, runs: bool = True, until_ns: int | None = None, due_ns: int = 0
     ) -> Findings:
         """Return the losses from the previous call to `until_ns` or now. Raises ClusterError for a wrong expectation.
 
         A batch that was never stored counts as given up, unless `may_retry` returns true for it. Pass `runs=False` if
-        the program has exited, so that no late output can arrive.
+        the program has exited, so that no late output can arrive. The inputs up to `due_ns` have had their time.
         """
         until_ns = until_ns or time.monotonic_ns()
         deadline = trio.current_time() + OUTPUT_WITHIN_S
         while True:
             is_last = trio.current_time() >= deadline
-            findings = await self.preview(until_ns, may_retry)
-            is_late = runs and any(comparison.gone for comparison in findings.comparisons)
-            if is_last or not (is_late or any(not batch.acks for batch in findings.lost)):
+            findings = await self.preview(until_ns, may_retry, due_ns)
+            is_late = runs and bool(findings.having(Kind.LOST))
+            if is_last or not (is_late or any(not batch.acks for batch in findings.lost_writes)):
                 break
             await trio.sleep(OUTPUT_WITHIN_S / 5)
-        self.judge.mark_reported(findings)
+        self._reported.append(findings)
         self.history.waits.note_open(findings.given_up, until_ns, runs=runs)
         return findings
 
@@ -103,19 +108,21 @@ class RequestLogs:
         """Read the logs of the partitions that the clients have used, and bring the history up to date with them."""
         await self._cluster.refresh()
         self.read()
-        self._logs = await trio.to_thread.run_sync(self._partition_logs, self.judge.topics)
+        self._logs = await trio.to_thread.run_sync(
+            self._partition_logs, self.service.named_topics | self.history.topics
+        )
         self.read()  # the requests that wrote the last batches of these logs
         return self._logs
 
-    async def preview(self, until_ns: int, may_retry: Callable[[SentBatch], bool]) -> Findings:
+    async def observe(self, until_ns: int, may_retry: Callable[[SentBatch], bool]) -> Observation:
+        logs = await self.partition_logs() if self._tail else {}
+        in_flight = list(filter(may_retry, self.history.writes.unsettled(until_ns)))
+        return Observation(history=self.history, logs=logs, until_ns=until_ns, in_flight=in_flight)
+
+    async def preview(self, until_ns: int, may_retry: Callable[[SentBatch], bool], due_ns: int = 0) -> Findings:
         """Return what `findings` would report at this moment, without marking it as reported."""
-        logs = await self.partition_logs()
-        pending = [batch for batch in self.history.writes.unsettled(until_ns) if may_retry(batch)]
-        try:
-            return await trio.to_thread.run_sync(self.judge.findings, logs, until_ns, pending)
-        except WrongExpectationError as error:
-            do = "name the topics that the service reads and writes; an expectation is OUTPUT=INPUT"
-            raise ClusterError(Code.USAGE, str(error), "", do) from None
+        observation = replace(await self.observe(until_ns, may_retry), due_ns=due_ns)
+        return (await trio.to_thread.run_sync(judged, observation, self.service)).after(self._reported)
 
     def _partition_logs(self, topics: Collection[str]) -> dict[TopicPartition, Log]:
         """Read every partition of the given topics from a data directory."""
@@ -135,6 +142,15 @@ class RequestLogs:
                 )
         why = "the log of each in-sync replica is damaged"
         raise ClusterError(Code.UNHEALTHY, f"the records of {key} cannot be judged", why, suggest("status"))
+
+
+def judged(observation: Observation, service: Service) -> Findings:
+    """Return the findings of the judge. Raises ClusterError (usage) for a wrong expectation."""
+    try:
+        return judge(observation, service)
+    except WrongExpectationError as error:
+        do = "name the topics that the service reads and writes; an expectation is OUTPUT=INPUT"
+        raise ClusterError(Code.USAGE, str(error), "", do) from None
 
 
 def _log(partition: TopicPartition, data_dir: Path, previous: Log | None, convert: Convert | None) -> Log:

@@ -5,7 +5,7 @@ with brokers.watch(reads="orders", writes="invoices", drain="60s") as seen:
 assert seen.duplicates == 0
 """
 
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager, suppress
 from dataclasses import asdict, dataclass, field, replace
 from typing import Any, Self
@@ -25,13 +25,14 @@ from brokerdemo.testing.harness.observation.observer import ClusterObserver, Def
 from brokerdemo.testing.harness.programs.service_spec import ServiceSpec
 from brokerdemo.testing.judge.advice import advise, portability_warnings
 from brokerdemo.testing.judge.advice_on_waits import Event
-from brokerdemo.testing.judge.expectations import Expectation
-from brokerdemo.testing.judge.findings import Findings, finding
+from brokerdemo.testing.judge.expectations import Expectation, Service
+from brokerdemo.testing.judge.findings import RECORDS_IN_JSON, Findings, finding
 from brokerdemo.testing.judge.history import ProgramHistory
 from brokerdemo.testing.judge.matching import TopicRecord
 from brokerdemo.testing.judge.result import Result, opening_line, qualifications
 from brokerdemo.testing.judge.suggestion import Advice
 from brokerdemo.testing.judge.verdict import Evidence, Verdict
+from brokerdemo.testing.judge.waits import Activity
 
 SETTLED_WITHIN_S = 15.0
 """How long the end of a watch waits for writes that are still in flight and, without `drain`, for outputs."""
@@ -87,11 +88,14 @@ class WatchOptions:
         service = ServiceSpec.parse(**described)
         pairs = pairs or [(rule.outputs, rule.inputs) for rule in service.expectations]
         drain_s = _drain_s(drain, pairs)
-        # Without them, the plain matcher finds ids in more places of a binary record.
-        new_matcher = service.identifiers(lambda: range(0)).matcher if service.id_of or service.decode else None
         expected = expectations(pairs, service.id_field, service.group)
-        changes: dict[str, Any] = {"covers_unread": drain_s is not None, "new_matcher": new_matcher}
-        return cls(service, tuple(replace(expectation, **changes) for expectation in expected), drain_s)
+        return cls(service, tuple(replace(rule, covers_unread=drain_s is not None) for rule in expected), drain_s)
+
+    def for_judge(self) -> Service:
+        service = self.service
+        # Without them, the plain matcher finds ids in more places of a binary record.
+        identifiers = service.identifiers(lambda: range(0)) if service.id_of or service.decode else None
+        return replace(service.for_judge(self.expected), identifiers=identifiers, is_alone=False)
 
     def opening(self, timing: str) -> str:
         """Return the first line of a watch."""
@@ -120,7 +124,7 @@ class Seen:
         self._findings: Findings | None = None
         self._is_observed = False
         self._topic_doubts: list[str] = []
-        self._unprocessed: list[TopicRecord] = []
+        self._activity = Activity()
         self.advice: list[Advice] = []
         self.warnings: list[Advice] = []
 
@@ -136,19 +140,16 @@ class Seen:
         return self._findings
 
     @property
+    def _known_activity(self) -> Activity:
+        _ = self._known
+        return self._activity
+
+    @property
     def _evidence(self) -> Evidence:
         """The facts for the verdict. An input without an output is a stall only after the time of `drain`."""
-        findings, service = self._known, self._options.service
-        is_drained = self._options.drain_s is not None
-        return Evidence(
-            is_triggered=True,
-            is_finished=not (is_drained and self._unprocessed),
-            is_compared=not self._doubt,
-            lost=len(findings.gone),
-            at_risk=len(findings.at_risk),
-            twice=max(len(findings.duplicates), findings.stored_twice) if service.once else 0,
-            accepted=service.accepted,
-        )
+        evidence = self._known.evidence()
+        is_finished = evidence.is_finished or self._options.drain_s is None
+        return replace(evidence, is_finished=is_finished, is_compared=not self._doubt)
 
     @property
     def _doubt(self) -> str:
@@ -157,10 +158,10 @@ class Seen:
             return "no client wrote or read a record: had the service started?"
         if self._topic_doubts:
             return self._topic_doubts[0]
-        if self._unprocessed and self._options.drain_s is None:
+        if self._known.unprocessed and self._options.drain_s is None:
             drain = self._options.service.written("--drain 60s", 'drain="60s"')
             return f"the service has not processed all of its input; {drain} gives it more time"
-        return ""
+        return self._known.doubt()
 
     @property
     def result(self) -> Result:
@@ -195,29 +196,29 @@ class Seen:
         other_inputs = [topic for topic in self._options.service.reads if topic not in compared]
         return (
             *(f"the contents of {rule.outputs}" for rule in rules),
+            *self._known.not_covered(),
             *(f"missing outputs for the records of {topic}" for topic in other_inputs),
         )
 
     @property
     def written(self) -> int:
         """The number of records that the brokers acknowledged."""
-        return self._known.activity.acked
+        return self._known_activity.acked
 
     @property
     def read(self) -> int:
         """The number of records that clients fetched, including repeats but not transaction markers."""
-        return self._known.activity.read
+        return self._known_activity.read
 
     @property
     def lost(self) -> int | None:
-        """The number of records that are provably missing, or None if no client wrote or read a record.
+        """The number of records that are provably missing, or None if that is unknown or nothing was seen.
 
         This counts records that were acknowledged but are not in the log, that a producer gave up on, that a consumer
         group skipped or could not read before retention deleted them, or that were committed without an expected
         output.
         """
-        gone = self._known.gone
-        return len(gone) if self._is_observed else None
+        return len(self._known.gone) if self._known.shows_losses and self._is_observed else None
 
     @property
     def gone(self) -> int | None:
@@ -230,7 +231,7 @@ class Seen:
 
         A crash at that moment would have lost them. None unless the watch knows an input and its output.
         """
-        return len(self._known.at_risk) if self._known.comparisons else None
+        return len(self._known.at_risk) if self._known.shows_early_commits else None
 
     @property
     def gone_records(self) -> list[TopicRecord]:
@@ -248,7 +249,7 @@ class Seen:
 
         With `drain` they fail the watch, and without it the watch is not judged.
         """
-        return len(self._unprocessed) if self._known.comparisons else None
+        return len(self._known.unprocessed) if self._known.comparisons else None
 
     @property
     def duplicates(self) -> int | None:
@@ -266,12 +267,12 @@ class Seen:
 
         This is a lower bound: a record counts only if a later fetch shows that its first response had arrived.
         """
-        return self._known.activity.read_twice
+        return self._known_activity.read_twice
 
     @property
     def longest_wait_ms(self) -> float:
         """The longest time that a record waited to be written or read, in milliseconds."""
-        wait = self._known.activity.longest_wait
+        wait = self._known_activity.longest_wait
         return 0.0 if wait is None else wait.ms
 
     def lines(self) -> list[str]:
@@ -280,7 +281,7 @@ class Seen:
         Returns:
             The verdict with its counts, followed by one indented line for each finding, advice and warning.
         """
-        counts = f"{self.written} written, {self.read} read, {self.lost} lost"
+        counts = f"{self.written} written, {self.read} read" + ("" if self.lost is None else f", {self.lost} lost")
         if self.at_risk:
             counts += f", {self.at_risk} at risk"
         if self.duplicates:
@@ -294,7 +295,7 @@ class Seen:
 
     def _notes(self) -> list[str]:
         doubts = [self._doubt] if self._doubt else []
-        unprocessed = finding(self._unprocessed, "still without an output")
+        unprocessed = finding(self._known.unprocessed, "still without an output")
         notes = [*doubts, *self._known.lines(), *unprocessed, *self.advice, *self._known.comparisons]
         return [visible_line(str(note)) for note in (*notes, *(f"warning: {warning}" for warning in self.warnings))]
 
@@ -304,11 +305,20 @@ class Seen:
         Returns:
             The fields that `brokerdemo watch end --json` prints.
         """
-        counts = {name: value for name, value in self._known.as_json().items() if name not in ("gone", "at_risk")}
+        wait = self._known_activity.longest_wait
         return {
             "verdict": self.verdict,
             "result": self.result.as_json(),
-            **counts,
+            "written": self.written,
+            "read": self.read,
+            "gone_records": [record.as_json() for record in self.gone_records[:RECORDS_IN_JSON]],
+            "at_risk_records": [record.as_json() for record in self.at_risk_records[:RECORDS_IN_JSON]],
+            "matched": list(map(str, self._known.comparisons)),
+            "stored_twice": self.stored_twice,
+            "duplicates": self.duplicates,
+            "read_twice": self.read_twice,
+            "longest_wait_ms": self.longest_wait_ms,
+            "still_waits": wait is not None and not wait.is_over,
             "lost": self.lost,
             "gone": self.gone,
             "at_risk": self.at_risk,
@@ -347,7 +357,7 @@ def parse_expect(text: str) -> tuple[str, str]:
 def follow(
     cluster: ClusterObserver,
     start: WatchStart,
-    expected: Sequence[Expectation],
+    service: Service | None,
     events: Iterable[Event] = (),
     is_excluded: Callable[[LogEntry], bool] | None = None,
 ) -> RequestLogs:
@@ -355,7 +365,7 @@ def follow(
     deletions = [TopicDeletion(event["t_ns"], event["topic"]) for event in events if event["event"] == "topic_deleted"]
     logs = RequestLogs(
         cluster,
-        expected,
+        service,
         start_ns=start.t_ns,
         positions=start.request_logs,
         deletions=deletions,
@@ -376,7 +386,7 @@ async def judge(
     options = seen._options
     await cluster.led(within=DefaultTimeout("30s"))  # a partition without a leader shows no records
     end_ns = time.monotonic_ns()
-    logs = follow(cluster, start, options.expected, await cluster.events(since=start.seq))
+    logs = follow(cluster, start, options.for_judge(), await cluster.events(since=start.seq))
     history = logs.history
     if not (status := cluster.view.status)["certificates"]:
         settled_within_s += status["session_timeout_ms"] / 1000  # a write may be waiting for a failover
@@ -389,8 +399,8 @@ async def judge(
         await _await_outputs(logs, inputs_until_ns, options.drain_s)
     elif any(rule.inputs in history.reads.topics for rule in options.expected):
         await _await_outputs(logs, inputs_until_ns, settled_within_s)
-    seen._findings = await logs.findings(may_retry=lambda batch: batch.first_sent_ns > end_ns)
-    seen._unprocessed = _unprocessed(seen._findings, history, inputs_until_ns)
+    seen._findings = await logs.findings(may_retry=lambda batch: batch.first_sent_ns > end_ns, due_ns=inputs_until_ns)
+    seen._activity = history.waits.activity
     seen._is_observed = bool(history.writes.batches or history.reads.topics)
     seen._topic_doubts = _describe_unused_topics(options, history)
     seen.advice = advise(seen._findings, history, await cluster.events(since=start.seq))
@@ -442,17 +452,10 @@ async def _await_outputs(logs: RequestLogs, until_ns: int, within_s: float) -> N
     with trio.move_on_after(within_s):
         while True:
             with suppress(ClusterError):  # the service may not have read its input or created its output topic yet
-                findings = await logs.preview(time.monotonic_ns(), may_retry=lambda _: True)
-                is_final = findings.comparisons and not findings.may_be_retried
-                if is_final and not _unprocessed(findings, logs.history, until_ns):
+                findings = await logs.preview(time.monotonic_ns(), lambda _: True, due_ns=until_ns)
+                if findings.comparisons and not findings.may_be_retried and not findings.pending:
                     return
             await trio.sleep(RECHECK_S)
-
-
-def _unprocessed(findings: Findings, history: ProgramHistory, until_ns: int) -> list[TopicRecord]:
-    """Return the unprocessed inputs from before `until_ns`. A producer may go on writing after the block."""
-    written_ns = history.reads.written_ns
-    return [record for record in findings.unprocessed if written_ns(record.topic_partition, record.offset) <= until_ns]
 
 
 class NotPassed(AssertionError):
@@ -483,7 +486,5 @@ class Watch(AbstractAsyncContextManager[Seen]):
     async def __aexit__(self, kind: type[BaseException] | None, *_error: object) -> None:
         if kind is None:  # else the test has failed already
             await judge(self._cluster, self._start, self.seen)
-            # A block that names no topic may be about other requests. `assert seen.lost == 0` fails after it.
-            is_empty = not self.seen._is_observed and not self.seen._options.service.topics
-            if self.seen.verdict != Verdict.PASSED and not is_empty:
+            if self.seen.verdict != Verdict.PASSED:
                 raise NotPassed(self.seen)

@@ -1,6 +1,5 @@
 """`ServiceRunner`: runs a user's service, and the commands around it, for `certify`, `explore` and the fixtures."""
 
-import os
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from functools import partial
 from pathlib import Path
@@ -9,7 +8,6 @@ from typing import NamedTuple, Protocol
 import trio
 
 from brokerdemo.common.errors import ClusterError, Code
-from brokerdemo.kafka.client import real_time as time
 from brokerdemo.kafka.client.admin import AdminClient
 from brokerdemo.testing.harness.programs.program import CHECK_WITHIN_S, Program, run_check
 from brokerdemo.testing.harness.programs.record_files import save_records
@@ -142,7 +140,6 @@ class ServiceRunner:
             "BROKERDEMO_OUTPUTS": save_records(outputs, self._directory / "outputs.ndjson"),
         }
         files["BROKERDEMO_FED"].write_bytes(b"".join(self._service.line(index) + b"\n" for index in fed))
-        os.utime(files["BROKERDEMO_OUTPUTS"], ns=(0, time.time_ns()))  # a read then shows in the access time
         return {name: str(path) for name, path in files.items()}
 
     async def _run_to_end(self, name: str, command: str, within_s: float, files: Mapping[str, str]) -> str:

@@ -10,7 +10,7 @@ from brokerdemo.common.plurals import plural
 from brokerdemo.testing.harness.programs.feed import Feed
 from brokerdemo.testing.harness.programs.service_options import DrivenOptions
 from brokerdemo.testing.harness.programs.user_commands import decoder
-from brokerdemo.testing.judge.expectations import Expectation
+from brokerdemo.testing.judge.expectations import Expectation, Service
 from brokerdemo.testing.judge.identifiers import Decode, Identifiers, IdOf, IdPlaces
 from brokerdemo.testing.judge.verdict import parse_accepted
 
@@ -149,6 +149,15 @@ class ServiceSpec:
             return ()
         id_field, group = self.id_field or None, self.group or None
         return tuple(Expectation(choice, self.reads[0], id_field, group) for choice in self.writes)
+
+    def for_judge(self, expectations: Iterable[Expectation]) -> Service:
+        return Service(
+            expectations=tuple(expectations),
+            reads=self.reads,
+            once=self.once,
+            accepted=self.accepted,
+            is_fixture=self.is_fixture,
+        )
 
     def identifiers(self, fed_numbers: Callable[[], range]) -> Identifiers:
         """Return a reader of the service's records. `fed_numbers` returns the values of `{n}` so far."""

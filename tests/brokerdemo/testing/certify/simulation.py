@@ -10,6 +10,7 @@ import signal
 from collections import defaultdict
 from contextlib import asynccontextmanager, nullcontext, redirect_stderr, redirect_stdout
 from io import StringIO
+from pathlib import Path
 from types import SimpleNamespace
 from typing import NamedTuple
 
@@ -124,6 +125,7 @@ class Simulation(SimulatedLogs):
     bootstrap = "127.0.0.1:1"
     brokers = live = (1, 2, 3)
     controller = 2
+    check_needs_outputs = False
     _until_aborted = nullcontext
 
     def __init__(self, monkeypatch, is_control=False):
@@ -207,7 +209,8 @@ class Simulation(SimulatedLogs):
     async def _check(self, command, _within_s, _name):
         self.note("check")
         self.check_environment = command.environment
-        return self.check_failure
+        lacks_outputs = _is_empty(command.environment["BROKERDEMO_OUTPUTS"])
+        return "no output" if self.check_needs_outputs and lacks_outputs else self.check_failure
 
     async def _open_writer(self, _connections, _nursery, topic):
         def add(_index, record):
@@ -334,6 +337,10 @@ class Simulation(SimulatedLogs):
 
     async def remove_members(self, group, _only):
         self.note(f"empty {group}")
+
+
+def _is_empty(path):
+    return not Path(path).read_text()
 
 
 def _copy_without_process(originals, directory):

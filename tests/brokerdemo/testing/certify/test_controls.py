@@ -216,10 +216,9 @@ def test_a_wrong_total_is_blamed_on_the_fault_since_which_it_has_lasted(cluster)
     assert "FAILED: it wrote wrong results in output_outage" in cluster.err
 
 
-@pytest.mark.parametrize(("option", "code"), [("", NOT_JUDGED), ("--once", FAILED)])
-def test_a_total_that_is_too_high_fails_only_with_once(cluster, option, code):
-    assert certify(cluster, CountsTwice, option, CUSTOMERS) == code
-    assert " instead of " in faults(cluster)[0]["notes"][0]
+def test_a_total_that_is_too_high_is_wrong(cluster):
+    assert certify(cluster, CountsTwice, lines=CUSTOMERS) == FAILED
+    assert "5 results differ from the control" in faults(cluster)[0]["notes"][0]
 
 
 def test_a_healthy_service_with_one_output_for_each_input_needs_no_control(cluster):
@@ -247,9 +246,13 @@ def test_the_run_alone_decides_if_a_database_spoils_the_control(cluster, service
 
 
 @pytest.mark.parametrize(
-    ("check", "code"), [("", NOT_JUDGED), ("--check true", NOT_JUDGED), ("--check 'cat $BROKERDEMO_OUTPUTS'", PASSED)]
+    ("check", "needs_outputs", "code"),
+    [("", False, NOT_JUDGED), ("--check 'cat $BROKERDEMO_OUTPUTS'", False, NOT_JUDGED), ("--check true", True, PASSED)],
 )
-def test_an_aggregate_that_keeps_its_totals_between_runs_needs_a_check(cluster, check, code):
+def test_totals_that_outlast_a_run_need_a_check_that_fails_without_the_outputs(
+    cluster, monkeypatch, check, needs_outputs, code
+):
+    monkeypatch.setattr(type(cluster), "check_needs_outputs", needs_outputs)
     assert certify(cluster, with_shared_totals(), check, CUSTOMERS) == code
     assert ("name that by $BROKERDEMO_RUN" in cluster.err) == (code == NOT_JUDGED)
     assert ("its outputs, which only the check has judged" in cluster.err) == (code == PASSED)
@@ -369,10 +372,20 @@ def backlog(shop):
     [
         (total, lambda shop: None, PASSED, "verdict  passed\n"),
         (total, lambda shop: backlog(shop)[::-1], PASSED, "verdict  passed\n"),
-        (total, lambda shop: setattr(shop, "billed", 0), FAILED, "has the field total '5' instead of"),
-        (total, lambda shop: setattr(shop, "billed", 0) or backlog(shop)[::-1], FAILED, "total of the key 'shop' has"),
-        (total, lambda shop: backlog(shop) * 2, NOT_JUDGED, "it may have processed inputs twice"),
-        (lambda shop: {"status": shop.status}, lambda shop: setattr(shop, "status", "open"), FAILED, "'open' instead"),
+        (total, lambda shop: setattr(shop, "billed", 0), FAILED, ": the field total is 5, not"),
+        (
+            total,
+            lambda shop: setattr(shop, "billed", 0) or backlog(shop)[::-1],
+            FAILED,
+            "key 'shop': the field total is",
+        ),
+        (total, lambda shop: backlog(shop) * 2, FAILED, "it wrote wrong results"),
+        (
+            lambda shop: {"status": shop.status},
+            lambda shop: setattr(shop, "status", "open"),
+            FAILED,
+            "is open, not paid",
+        ),
         (lambda shop: {"number": f"INV-{shop.billed:04}"}, lambda shop: backlog(shop) * 2, PASSED, "passed\n"),
         (lambda shop: {"attempt": 1 + shop.cluster.faults}, lambda shop: None, PASSED, "passed\n"),
         (

@@ -81,9 +81,8 @@ def test_the_report_counts_each_kind_of_loss():
     clients.write("audit", "d")
     clients.commit(5)
     clients.write("invoices", "invoice 104")
-    outcome = Outcome(
-        "kill", clients.findings(), conduct=Conduct(exit_code=3), advice=[Advice("acks=all", "it is safer")]
-    )
+    findings, advice = clients.findings(due_ns=0), [Advice("acks=all", "it is safer")]
+    outcome = Outcome("kill", findings, activity=clients.activity, conduct=Conduct(exit_code=3), advice=advice)
     report = outcome.as_json()
     assert outcome.failed
     assert on_failures([outcome]) == "it lost records in kill"

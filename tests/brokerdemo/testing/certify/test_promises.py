@@ -250,7 +250,7 @@ class CrashesOnSigterm(Shop):
         (Shop, f"{KILL} --writes audit", NOT_JUDGED, "it never wrote to audit"),
         (Shop, f"{KILL} --id-field order_no", Code.USAGE, "correct --id-field"),
         (Hangs, KILL, FAILED, "it did not go on to write the outputs of new input"),
-        (NeverRestarts, KILL, FAILED, "never got an output"),
+        (NeverRestarts, KILL, FAILED, "stayed uncommitted, without an output"),
         (Idle, KILL, NOT_JUDGED, "its last line"),
         (Shop, "--fault input_outage", PASSED, "survived"),
         (StartsAtLatest, KILL, PASSED, "verdict  passed\n"),

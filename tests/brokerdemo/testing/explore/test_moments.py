@@ -56,6 +56,7 @@ def test_an_early_commit_gets_a_crash_even_if_the_outputs_do_not_name_their_inpu
         service.wait()
 
     clean = clean_runs(work)
+    assert clean.early_commits() == 1
     crashes = early_commit_points(clean.runs[0].kafka.history, clean.commit_comparisons(clean.runs[0]))
     assert list(map(str, crashes)) == ["Produce#8:before:kill_client"]
 

@@ -5,10 +5,18 @@ from random import choices
 
 import pytest
 
+from brokerdemo.common.topic_partition import TopicPartition
+from brokerdemo.kafka import record_batch
+from brokerdemo.kafka.record_batch import Record
 from brokerdemo.kafka.request_faults import Point
 from brokerdemo.testing.explore.reports import report
 from brokerdemo.testing.explore.reports.failure_details import _named, _on_wrong_content
+from brokerdemo.testing.judge.expectations import Service as Described
+from brokerdemo.testing.judge.history import ProgramHistory
+from brokerdemo.testing.judge.judging import judge
 from brokerdemo.testing.judge.matching import TopicRecord
+from brokerdemo.testing.judge.observation import Observation
+from brokerdemo.testing.judge.records import Log
 from brokerdemo.testing.judge.verdict import Evidence
 from tests.brokerdemo.testing.explore.simulated_pool import calibrated
 from tests.brokerdemo.testing.explore.simulated_service import Service
@@ -37,8 +45,14 @@ def exact_line(order, *, state="Paid"):
 def lines_about(output, **changes):
     """Return the lines about a run in which the first output has these changes."""
     clean = reference(*([output(order) for order in NUMBERS] for _ in range(2)))
-    difference = clean.compare([output(NUMBERS[0], **changes), *map(output, NUMBERS[1:])])
-    return [text for _, text in _on_wrong_content(difference)]
+    records = [output(NUMBERS[0], **changes), *map(output, NUMBERS[1:])]
+    history, partition = ProgramHistory(0), TopicPartition("out", 0)
+    history.writes.partitions.add(partition)
+    batch = record_batch.build([Record(record.value, record.key, 0, record.headers) for record in records])
+    observation = Observation(
+        history=history, logs={partition: Log(partition, [batch])}, until_ns=0, references=[clean]
+    )
+    return [text for _, text in _on_wrong_content(judge(observation, Described()).comparisons[0])]
 
 
 @pytest.mark.parametrize(

@@ -12,9 +12,8 @@ from brokerdemo.testing.explore.state.run_states import Step
 from brokerdemo.testing.explore.verdicts.clean_run_problems import problem_of
 from brokerdemo.testing.explore.verdicts.clean_runs import CleanRuns
 from brokerdemo.testing.explore.verdicts.evidence import may_depend_on_timing, surplus, twice
-from brokerdemo.testing.judge.findings import Findings
 from brokerdemo.testing.judge.matching import TopicRecord
-from brokerdemo.testing.judge.reference import BY_CHECK, BY_CONTENT, Difference
+from brokerdemo.testing.judge.reference import BY_CHECK, BY_CONTENT
 from tests.brokerdemo.testing.explore.simulated_service import (
     DROPPED,
     KILLED,
@@ -365,7 +364,7 @@ def test_a_program_without_input_starts_from_scratch_and_must_write_everything(n
 
 def run_that_wrote(clean, outputs):
     run = clean.new_run(None, 0)
-    run.kafka.output.findings = Findings(outputs=outputs)
+    run.kafka.output.records = outputs
     return run
 
 
@@ -593,12 +592,6 @@ def test_a_restart_is_no_excuse_for_duplicates_if_the_program_has_input():
     service.work()
     assert service.failures() == ["twice"]
     assert twice(service.run) == [*ORDERS[:6]]
-
-
-def test_duplicates_are_listed_by_offset_whether_or_not_they_have_a_key():
-    run, records = faulty(DROPPED, once=True).run, [ORDERS[1], ORDERS[0], ORDERS[0]._replace(key=None)]
-    run.kafka.output.findings.differences = [Difference("invoices", twice=records)]
-    assert [record.offset for record in twice(run)] == [0, 0, 1]
 
 
 def test_a_dead_letter_is_no_additional_record():

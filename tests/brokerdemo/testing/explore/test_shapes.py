@@ -117,7 +117,7 @@ class ApiWithAnonymousOutputs(Api):
         self.write("events", "accepted", "accepted")
 
 
-@pytest.mark.parametrize(("surplus", "result"), [(2, "passed"), (3, ["twice"])])
+@pytest.mark.parametrize(("surplus", "result"), [(2, "not judged"), (3, ["twice"])])
 def test_a_repeated_offer_excuses_only_as_many_anonymous_outputs_as_one_input_has(surplus, result):
     service = api(DROPPED, ApiWithAnonymousOutputs, once=True)
     service.trigger_fault(DROPPED)

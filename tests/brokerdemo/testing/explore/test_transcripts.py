@@ -11,6 +11,7 @@ import pytest
 
 from brokerdemo.testing.explore.state.run_states import Step
 from brokerdemo.testing.explore.verdicts.long_waits import control_grace
+from brokerdemo.testing.judge.fates import Kind as Fate
 from tests.brokerdemo.testing.explore.simulated_service import ORDERS, Service, clean_runs, idle_for
 from tests.brokerdemo.testing.explore.simulated_shapes import NUMBERS, Api, api, learned, ship
 
@@ -94,7 +95,7 @@ class Transcript:
                 facts = [f"idle for {kafka.activity.idle_ns(program.now_ns) / 1e9:.1f} s"]
                 if kafka.input.topics:
                     facts.append("input committed" if kafka.input.is_all_committed else "input not committed")
-                missing = sum(len(difference.missing) for difference in kafka.output.findings.differences)
+                missing = len(kafka.output.findings.having(Fate.LOST, Fate.PENDING))
                 facts.append(f"{missing} records missing")
                 if kafka.grace.was_late:
                     facts.append("some came late")

@@ -255,7 +255,7 @@ def test_a_single_input_record_may_be_unread_read_or_skipped(begin, step):
 def test_the_order_of_a_topic_that_has_no_records_yet_is_not_wrong():
     service = faulty(DROPPED, ordered=True)
     service.compare()
-    assert service.run.kafka.output.reordered == []
+    assert service.run.kafka.output.findings.reordered == []
     assert service.run.kafka.output.compared_ns == service.now_ns
 
 

@@ -9,9 +9,10 @@ from brokerdemo.kafka import record_batch
 from brokerdemo.kafka.record_batch import Record
 from brokerdemo.kafka.request_log_entry import LogEntry
 from brokerdemo.testing.judge.advice import advise
-from brokerdemo.testing.judge.expectations import Expectation
-from brokerdemo.testing.judge.findings import Judge
+from brokerdemo.testing.judge.expectations import Expectation, Service
 from brokerdemo.testing.judge.history import ProgramHistory
+from brokerdemo.testing.judge.judging import judge
+from brokerdemo.testing.judge.observation import Observation
 from brokerdemo.testing.judge.records import OWN_CLIENT_ID, Log
 
 NOT_LEADER, MESSAGE_TOO_LARGE, NOT_ENOUGH_REPLICAS, OUT_OF_ORDER = 6, 10, 19, 45
@@ -23,7 +24,7 @@ class Clients:
 
     def __init__(self, start_ms=0):
         self.history = ProgramHistory(wall_clock_ns=0, start_ns=start_ms * NS_PER_MS)
-        self.judge = Judge(self.history)
+        self.service, self.references, self.reported = Service(), None, []
         self.segments = defaultdict(list, orders=[], invoices=[])
         self.logs = {}
         self.log_starts = defaultdict(int)
@@ -109,7 +110,7 @@ class Clients:
         )
 
     def expect(self, outputs="invoices", inputs="orders", **options):
-        self.judge.expectations = [Expectation(outputs, inputs, **options)]
+        self.service = Service(expectations=(Expectation(outputs, inputs, **options),))
 
     def read_logs(self):
         previous, self.logs = self.logs, {}
@@ -118,11 +119,19 @@ class Clients:
             self.logs[partition] = Log(partition, [b"".join(batches)], self.log_starts[name], previous.get(partition))
         return self.logs
 
-    def findings(self):
+    def judged(self, until_ns=None, **facts):
+        facts = {"logs": self.read_logs(), "references": self.references, **facts}
+        return judge(Observation(history=self.history, until_ns=until_ns or self.now_ns, **facts), self.service)
+
+    @property
+    def activity(self):
+        return self.history.waits.activity
+
+    def findings(self, **facts):
         """Run the judge, and store its advice in `advice` and `settings`."""
         self.now_ms += 3000
-        findings = self.judge.findings(self.read_logs(), self.now_ns)
-        self.judge.mark_reported(findings)
+        findings = self.judged(**facts).after(self.reported)
+        self.reported.append(findings)
         advice = advise(findings, self.history, self.events)
         self.advice, self.settings = "\n".join(map(str, advice)), [item.setting for item in advice]
         assert "None" not in repr(advice), "each piece of advice has its evidence"

@@ -7,9 +7,9 @@ from brokerdemo.common.topic_partition import TopicPartition
 from brokerdemo.testing.judge.advice import advise, advise_on_symptoms, portability_warnings
 from brokerdemo.testing.judge.findings import Findings
 from brokerdemo.testing.judge.matching import TopicRecord
-from brokerdemo.testing.judge.reference import Difference
+from brokerdemo.testing.judge.reference import Reference
 from brokerdemo.testing.judge.suggestion import Advice
-from brokerdemo.testing.judge.waits import Activity, Wait
+from brokerdemo.testing.judge.waits import Wait
 from tests.brokerdemo.testing.judge.clients import (
     MESSAGE_TOO_LARGE,
     NOT_ENOUGH_REPLICAS,
@@ -249,9 +249,14 @@ def test_a_jump_to_the_end_of_the_log_is_explained_by_the_offset_that_the_group_
 
 def advice_on_totals(clients, symptom, *, has_wrong_results=True, read_twice=0):
     """Return the advice for one symptom of a run in which a total differs from that of the clean runs."""
-    record = TopicRecord("totals", 0, 0)
-    difference = Difference("totals", changed=[(record, record)], has_wrong_results=has_wrong_results)
-    findings = Findings(Activity(read_twice=read_twice), differences=[difference])
+    orders = [TopicRecord("orders", 0, n, None, b"%d" % (100_001 + n)) for n in range(2)]
+    clean = [TopicRecord("invoices", 0, n, None, b"%b paid %d" % (orders[n].value, 5 + 4 * n)) for n in range(2)]
+    samples = [[record._replace(value=record.value + end) for record in clean] for end in (b" once", b" again")]
+    clients.references = [Reference("invoices", orders, samples, None, has_check=False)]
+    clients.write("invoices", "100001 paid 5", "100002 paid 4" if has_wrong_results else "100002 open 9", key=None)
+    clients.activity.read_twice = read_twice
+    findings = clients.judged()
+    assert len(findings.wrong) == 1
     return advise_on_symptoms(findings, clients.history, [symptom])
 
 
@@ -549,7 +554,8 @@ def test_a_record_that_never_reached_the_new_leader_is_explained_too(clients, wa
     clients.software = "librdkafka 2.16"
     begin_ns = failover(clients, "kill", {"broker": 2, "kind": "kill"}) * NS_PER_MS
     wait = Wait("write", TopicPartition("invoices", 0), begin_ns, begin_ns + waited_ms * NS_PER_MS, False, "app")
-    advice = advise(Findings(Activity(longest_wait=wait)), clients.history, clients.events)
+    clients.activity.longest_wait = wait
+    advice = advise(Findings(), clients.history, clients.events)
     assert [item.setting for item in advice] == settings
 
 

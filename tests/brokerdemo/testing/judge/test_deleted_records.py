@@ -141,7 +141,7 @@ def test_only_the_unread_records_of_a_topic_that_is_created_again_are_lost(clien
     clients.commit(1)
     findings = clients.findings()
     assert offsets(findings.gone) == [3]
-    assert findings.activity.read_twice == 0
+    assert clients.activity.read_twice == 0
 
 
 def test_inputs_whose_outputs_were_deleted_with_their_topic_are_not_lost(clients):

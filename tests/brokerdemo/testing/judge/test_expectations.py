@@ -62,7 +62,7 @@ def test_a_group_must_have_been_present_for_half_as_many_outputs_as_any_other(cl
         clients.commit(number + 1)
         if number < shared:
             clients.step("heartbeat", "audit")
-    assert comparison(clients).rivals == rivals
+    assert list(comparison(clients).rivals) == rivals
 
 
 def test_a_commit_from_before_the_history_puts_no_record_at_risk_when_its_response_is_late():
@@ -81,7 +81,7 @@ def test_a_commit_from_before_the_history_puts_no_record_at_risk_when_its_respon
 def test_no_record_lies_before_a_start_at_the_first_offset(clients):
     read_by(clients, "billing")
     clients.write("invoices", *invoices([1, 2]))
-    assert comparison(clients).before_start == []
+    assert comparison(clients).before_start == ()
 
 
 @pytest.mark.parametrize("commits", [False, True])
@@ -107,4 +107,4 @@ def test_inputs_that_share_a_key_may_have_one_output_each_in_one_transaction(cli
     clients.end_transaction(commits=True)
     result = comparison(clients)
     assert result.safe == 4
-    assert result.is_one_to_one is True
+    assert result.sight.each_write is True

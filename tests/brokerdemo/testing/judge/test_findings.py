@@ -5,11 +5,10 @@ import pytest
 from brokerdemo.common.durations import NS_PER_MS
 from brokerdemo.kafka import record_batch
 from brokerdemo.kafka.record_batch import Record
-from brokerdemo.testing.judge.expectations import Expectation, WrongExpectationError
-from brokerdemo.testing.judge.findings import Findings, Judge
+from brokerdemo.testing.judge.expectations import Expectation, Service, WrongExpectationError
 from brokerdemo.testing.judge.matching import TopicRecord
 from brokerdemo.testing.judge.records import Log
-from brokerdemo.testing.judge.reference import Difference, Reference
+from brokerdemo.testing.judge.reference import Reference
 from tests.brokerdemo.testing.judge.clients import NOT_ENOUGH_REPLICAS, TRANSACTION, Clients
 from tests.brokerdemo.testing.judge.examples import invoices, offsets
 from tests.tables import case, cases
@@ -60,25 +59,14 @@ def test_a_loss_is_found_after_an_earlier_one_has_been_reported(clients, how):
         assert len(clients.findings().gone) == 1
 
 
-def test_the_json_lists_ten_records_and_the_longest_wait(clients):
-    assert clients.findings().as_json()["longest_wait_ms"] == 0
-    assert clients.findings().as_json()["still_waits"] is False
-    clients.write("invoices", *range(11), acks=1, stored=False, took_ms=49)
-    report = clients.findings().as_json()
-    assert report["gone"] == 11
-    assert len(report["gone_records"]) == 10
-    assert report["longest_wait_ms"] == 100
-
-
-def test_the_judge_asks_for_the_logs_of_all_topics_in_use(billing):
-    billing.expect("invoices,rejected", "payments")
+def test_the_history_names_all_topics_in_use(billing):
     billing.write("audit", "a")
-    assert billing.judge.topics == {"orders", "payments", "invoices", "rejected", "audit"}
+    assert billing.history.topics == {"orders", "audit"}
 
 
 def test_nothing_is_judged_before_the_program_has_read_or_written(clients):
     clients.expect()
-    assert clients.findings().comparisons == []
+    assert clients.findings().comparisons == ()
 
 
 def test_a_partition_without_a_log_is_left_out_and_the_others_are_judged(billing):
@@ -86,14 +74,14 @@ def test_a_partition_without_a_log_is_left_out_and_the_others_are_judged(billing
         billing.write(topic, "a", acks=1, stored=False)
         billing.write(topic, "b", **FAILS)
     billing.commit(10)
-    findings = billing.judge.findings({("invoices", 0): Log(("invoices", 0), [])}, billing.now_ns)
+    findings = billing.judged(logs={("invoices", 0): Log(("invoices", 0), [])})
     assert [record.topic for record in findings.gone] == ["invoices"] * 2
 
 
 @pytest.mark.parametrize("how", [{"acks": 0, "stored": False}, {"acks": 1, "stored": False}, {"error": None}])
 def test_a_write_counts_from_the_moment_of_its_last_entry_in_the_request_log(clients, how):
     clients.write("invoices", "a", **how)
-    gone = [clients.judge.findings(clients.read_logs(), clients.now_ns + late_ns).gone for late_ns in (-1, 0)]
+    gone = [clients.judged(clients.now_ns + late_ns).gone for late_ns in (-1, 0)]
     assert list(map(len, gone)) == [0, 1]
 
 
@@ -101,7 +89,7 @@ def test_a_commit_counts_from_its_arrival(billing):
     billing.expect()
     arrived_ns = billing.now_ns
     billing.commit(1)
-    gone = [billing.judge.findings(billing.read_logs(), arrived_ns + late_ns).gone for late_ns in (-1, 0)]
+    gone = [billing.judged(arrived_ns + late_ns).gone for late_ns in (-1, 0)]
     assert list(map(len, gone)) == [0, 1]
 
 
@@ -196,7 +184,7 @@ def test_a_write_may_be_acknowledged_after_its_program_was_killed(clients):
 
 def test_a_pending_batch_is_not_given_up(clients):
     clients.write("invoices", "a", **FAILS)
-    assert not clients.judge.findings(clients.read_logs(), clients.now_ns, clients.history.writes.batches).gone
+    assert not clients.judged(in_flight=clients.history.writes.batches).gone
 
 
 def test_each_partition_of_a_request_gets_its_own_response(clients):
@@ -315,7 +303,7 @@ def test_an_expectation_shows_whether_an_abandoned_write_was_needed_if_it_is_the
 def test_an_input_that_was_never_committed_is_left_out_once_a_retry_can_no_longer_come(billing):
     billing.expect()
     billing.write("invoices", *invoices([1, 3]))
-    assert not billing.judge.findings(billing.read_logs(), billing.now_ns).gone
+    assert not billing.judged().gone
     assert billing.findings().lines() == ["1 record was left out with no output in invoices: orders/0 offset 2 key 'k'"]
 
 
@@ -346,7 +334,7 @@ def test_an_output_of_an_unknown_writer_is_safe(billing):
 
 
 def test_a_lost_output_counts_once_if_several_expectations_share_its_topic(billing):
-    billing.judge.expectations = [Expectation("invoices", "orders"), Expectation("invoices,audit", "orders")]
+    billing.service = Service(expectations=[Expectation("invoices", "orders"), Expectation("invoices,audit", "orders")])
     billing.write("audit", *invoices([0]))
     billing.write("invoices", *invoices([0]), acks=1, stored=False)
     billing.write("invoices", *invoices([1]))
@@ -355,7 +343,7 @@ def test_a_lost_output_counts_once_if_several_expectations_share_its_topic(billi
 
 
 def test_two_expectations_choose_their_identifiers_independently(billing):
-    billing.judge.expectations = [Expectation("invoices", "orders", field) for field in ("order", "typo")]
+    billing.service = Service(expectations=[Expectation("invoices", "orders", field) for field in ("order", "typo")])
     billing.write("invoices", '{"order": 100}')
     with pytest.raises(WrongExpectationError, match="typo"):
         billing.findings()
@@ -450,7 +438,7 @@ def test_a_missing_output_counts_once_and_only_if_it_was_committed_or_all_work_i
     clean.write("invoices", *invoices(range(10)))
     records = clean.read_logs()["invoices", 0].records
     reference = Reference("invoices", billing.read_logs()["orders", 0].records, [records], None, has_check=False)
-    billing.judge = Judge(billing.history, references=[reference])
+    billing.references = [reference]
     billing.write("invoices", *invoices([0]), acks=1, stored=False)
     billing.write("invoices", *invoices(range(1, 8)))
     billing.write("invoices", *invoices([8]), header=TRANSACTION)
@@ -461,7 +449,8 @@ def test_a_missing_output_counts_once_and_only_if_it_was_committed_or_all_work_i
     assert offsets(findings.gone) == [0]
     assert [batch.partition[0] for batch in findings.given_up] == ["invoices"]
     assert str(findings.comparisons[0]) == "invoices was matched to orders by key and value"
-    findings.is_complete = True
+    billing.commit(10)
+    findings = billing.judged(is_finished=True)
     assert [str(record) for record in findings.gone] == [f"orders/0 offset {offset} key 'k'" for offset in (0, 8, 9)]
 
 
@@ -471,22 +460,23 @@ def test_a_dropped_batch_with_acks_0_is_no_loss_if_its_input_is_processed_again(
     clean.write("invoices", *invoices(range(10)))
     records = clean.read_logs()["invoices", 0].records
     reference = Reference("invoices", billing.read_logs()["orders", 0].records, [records], None, has_check=False)
-    billing.judge = Judge(billing.history, references=[reference])
+    billing.references = [reference]
     billing.write("invoices", *invoices([0]), acks=acks, stored=False)
     billing.write("invoices", *invoices(range(not is_redone, 10)))
-    assert len(billing.findings().lost) == lost
+    assert len(billing.findings(is_finished=True).lost_writes) == lost
 
 
 def test_a_harmless_batch_with_acks_0_does_not_hide_a_later_loss(billing):
-    billing.judge = Judge(billing.history, references=[])
+    billing.references = []
     billing.write("audit", "a", acks=0, stored=False)
     billing.write("audit", "b", acks=1, stored=False)
-    assert [batch.acks for batch in billing.findings().lost] == [1]
+    assert [batch.acks for batch in billing.findings().lost_writes] == [1]
 
 
-def test_missing_records_are_listed_by_offset_whether_or_not_they_have_a_key():
-    records = [TopicRecord("out", 0, offset, key) for offset, key in ((1, None), (0, b"k"), (0, None))]
-    assert offsets(Findings(differences=[Difference("out", missing=records)], is_complete=True).gone) == [0, 0, 1]
+def test_missing_records_are_listed_by_offset_whether_or_not_they_have_a_key(clients):
+    records = [TopicRecord("out", 0, offset, key, b"a") for offset, key in ((1, None), (0, b"k"), (0, b"l"))]
+    clients.references = [Reference("out", [], [records], None, has_check=False)]
+    assert offsets(clients.judged(is_finished=True).gone) == [0, 0, 1]
 
 
 def test_an_equal_record_that_was_sent_at_the_same_moment_is_no_second_attempt(clients):
@@ -495,20 +485,13 @@ def test_an_equal_record_that_was_sent_at_the_same_moment_is_no_second_attempt(c
     assert len(clients.findings().given_up) == 1
 
 
-def test_a_fault_that_was_never_tried_has_no_findings():
-    findings = Findings(differences=[Difference("out", missing=[TopicRecord("out", 0, 0)])])
-    counts = [findings.as_json()[name] for name in ("written", "read", "gone", "stored_twice")]
-    assert counts == [0, 0, 0, 0]
-    assert findings.stored_twice_by_retries == 0
-
-
 def test_retries_in_other_batches_count_although_the_first_responses_were_sent_too_late():
     clients = Clients()
     clients.write("invoices", "a", "b", made_ms=1, connection="closed")
     clients.write("invoices", "c", made_ms=1, connection="closed")
     clients.write("invoices", "a", "b", "c", "d", made_ms=1, connection="new")
     findings = clients.findings()
-    assert (findings.stored_twice, findings.activity.acked) == (3, 4)
+    assert (findings.stored_twice, clients.activity.acked) == (3, 4)
 
 
 def test_a_transaction_that_was_committed_by_its_producer_and_aborted_by_the_log_is_lost():

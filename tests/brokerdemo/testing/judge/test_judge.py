@@ -9,7 +9,7 @@ from brokerdemo.common.durations import NS_PER_MS
 from brokerdemo.kafka import record_batch
 from brokerdemo.testing.judge import matching
 from brokerdemo.testing.judge.advice import portability_warnings
-from brokerdemo.testing.judge.expectations import WrongExpectationError
+from brokerdemo.testing.judge.expectations import Service, WrongExpectationError
 from brokerdemo.testing.judge.reads import OffsetRanges
 from tests.brokerdemo.testing.judge.clients import (
     MESSAGE_TOO_LARGE,
@@ -102,7 +102,7 @@ def test_a_limit_on_retries_is_told_from_a_timeout_by_the_attempts_of_each_recor
 
 def test_a_write_without_acknowledgement_is_judged_however_young_it_is(clients):
     clients.write("invoices", "a", acks=0, stored=False)
-    assert len(clients.judge.findings(clients.read_logs(), clients.now_ns).gone) == 1
+    assert len(clients.judged().gone) == 1
 
 
 def test_a_lost_response_without_a_retry_is_not_blamed_on_a_timeout(clients):
@@ -144,7 +144,7 @@ def test_equal_records_are_several_unless_one_is_a_retry(clients):
     for _ in range(3):
         clients.write("invoices", "a", made_ms=7)
     findings = clients.findings()
-    assert findings.activity.acked == 3
+    assert clients.activity.acked == 3
     assert findings.stored_twice == 0
     clients.write("invoices", "b", made_ms=8, error=None, stored=True)
     clients.write("invoices", "b", made_ms=8)
@@ -176,7 +176,7 @@ def test_judging_again_parses_only_the_new_records(billing, monkeypatch):
     billing.commit(301)
     monkeypatch.setattr(record_batch, "records", Mock(wraps=record_batch.records))
     monkeypatch.setattr(matching, "texts_of", Mock(wraps=matching.texts_of))
-    assert billing.findings().comparisons[0].safe == 301
+    assert billing.judged().comparisons[0].safe == 301
     assert record_batch.records.call_count == 2
     assert matching.texts_of.call_count == 2
 
@@ -308,7 +308,8 @@ def test_a_service_without_commits_is_judged_by_the_gaps_in_its_outputs(billing)
 
 @pytest.mark.parametrize("has_expectation", [True, False])
 def test_a_failed_write_whose_input_is_processed_again_is_no_loss(billing, has_expectation):
-    billing.judge.expectations *= has_expectation
+    if not has_expectation:
+        billing.service = Service()
     billing.write("invoices", "invoice 100 at noon", error=NOT_ENOUGH_REPLICAS)
     billing.read(0, 10)
     billing.write("invoices", "invoice 100 at night")
@@ -345,7 +346,7 @@ def test_another_group_neither_fails_nor_excuses_the_service(billing, billed, go
     findings = billing.findings()
     assert offsets(findings.gone) == gone
     assert findings.at_risk == []
-    assert findings.activity.read_twice == 0
+    assert billing.activity.read_twice == 0
     assert re.match("invoices was matched .* the group billing, and not audit", str(findings.comparisons[0]))
 
 
@@ -516,7 +517,8 @@ def test_idle_time_is_no_wait_and_a_new_topic_no_failover(clients):
     clients.feed(1)
     clients.now_ms += 4000
     clients.read(0, 1)
-    assert clients.findings().activity.longest_wait.ms < 10
+    clients.findings()
+    assert clients.activity.longest_wait.ms < 10
     assert clients.advice == ""
 
 

@@ -339,7 +339,7 @@ def test_a_duplicate_casts_doubt_on_outputs_that_share_only_a_key_with_their_inp
 
     clean = reference(outputs(inputs), outputs(inputs), inputs=inputs)
     assert not clean.compare(outputs(inputs)).doubt
-    assert "could hide a loss" in clean.compare(outputs([*inputs, inputs[0]])).doubt
+    assert "may hide a loss" in clean.compare(outputs([*inputs, inputs[0]])).doubt
 
 
 @pytest.mark.parametrize(("written", "changed"), [("a1 b1 a1 b2", 1), ("a2 b1 a1 b2", 0), ("a1 b1 b2", 0)])
@@ -360,7 +360,7 @@ def test_a_single_clean_run_without_input_is_a_reference_whose_records_are_no_in
     clean = reference(invoices(NUMBERS, random=True), inputs=[], id_field="order")
     difference = clean.compare(invoices(NUMBERS[1:], random=True))
     assert offsets(difference.missing) == [0]
-    assert difference.matches == []
+    assert difference.outputs == {}
 
 
 @pytest.mark.parametrize(

@@ -1,10 +1,11 @@
-"""What a run asks of its judge, and what both judges take from the requests to explain their findings."""
+"""What a run asks of its driver, and what both drivers take from the requests to explain the findings."""
 
 import json
 from collections.abc import Sequence
 from typing import Protocol
 
 from brokerdemo.common.errors import ClusterError
+from brokerdemo.common.topic_partition import TopicPartition
 from brokerdemo.faults.kinds import Kill, kind_of
 from brokerdemo.kafka.api.produce import ACKS_ALL
 from brokerdemo.kafka.client import real_time as time
@@ -13,12 +14,14 @@ from brokerdemo.testing.certify.faults import FAULTS, OUTAGES, Used
 from brokerdemo.testing.certify.outcome import Outcome
 from brokerdemo.testing.judge.advice import advise, portability_warnings
 from brokerdemo.testing.judge.advice_on_waits import Event
+from brokerdemo.testing.judge.findings import Findings
 from brokerdemo.testing.judge.known_bugs import stalled_transaction
 from brokerdemo.testing.judge.outages import ProgramInOutage, advise_on_full_buffer, advise_on_outage
+from brokerdemo.testing.judge.suggestion import Advice
 
 
-class Judge(Protocol):
-    """Tells a run when the program is at work, and what it has lost. Each wait also ends when the program exits."""
+class Driver(Protocol):
+    """Tells a run when the program is at work, and asks the judge. Each wait also ends when the program exits."""
 
     async def await_start(self) -> bool:
         """Wait until a program that was just started is at work, and return whether it is."""
@@ -44,21 +47,18 @@ class Judge(Protocol):
     async def await_resumption(self, within_s: float) -> list[str]:
         """Wait until the program resumes its work. If it neither does nor exits, return what it has not resumed."""
 
-    async def judge(self, outcome: Outcome, used: Used, since: int) -> None:
+    async def conclude(self, outcome: Outcome, used: Used, since: int) -> None:
         """Add the findings and the advice for a fault. `since` is the cluster's last event before the fault."""
 
     async def drain_input(self) -> None:
         """Let the program finish its input after the last fault. Start it first if `stop_program` has ended it."""
 
 
-async def add_findings(deployment: Deployment, outcome: Outcome, until_ns: int, *, may_retry: bool) -> None:
-    """Add the losses that the requests show up to `until_ns`. With `may_retry`, a failed write is not given up."""
-    runs = deployment.program.runs()
-    try:
-        outcome.findings = await deployment.logs.findings(may_retry=lambda _: may_retry, runs=runs, until_ns=until_ns)
-    except ClusterError:
-        if not outcome.conduct.ended:  # a crash is reported even if it came before the output topic existed
-            raise
+def relays_in_use(deployment: Deployment) -> list[TopicPartition]:
+    """Return the partition that the program has last written, of each topic of its own that it has also read."""
+    history = deployment.history
+    latest = {batch.partition.topic: batch.partition for batch in history.writes.batches}
+    return [latest[topic] for topic in sorted(deployment.relay_topics & history.reads.topics)]
 
 
 async def save_events(deployment: Deployment, since: int) -> Sequence[Event]:
@@ -70,16 +70,23 @@ async def save_events(deployment: Deployment, since: int) -> Sequence[Event]:
 
 
 def explain(deployment: Deployment, outcome: Outcome, events: Sequence[Event]) -> None:
-    """Add the advice on the findings, a known bug that explains a stall, and the warnings about Apache Kafka."""
-    history = deployment.history
-    if outcome.conduct.ended and (on_buffer := advise_on_full_buffer(history, outcome.conduct.last_output)):
-        outcome.advice.append(on_buffer)
+    """Add the means to advise on the findings, a known bug that explains a stall, and the warnings about Kafka."""
+    history, conduct = deployment.history, outcome.conduct
+    on_buffer = advise_on_full_buffer(history, conduct.last_output) if conduct.ended else None
+    if on_buffer:
         history.stopped_ns = time.monotonic_ns()  # its exit has ended its pending writes, and no timeout
-    outcome.advice += advise(outcome.findings, history, events)
-    outcome.conduct.client_bug = stalled_transaction(history) if outcome.conduct.not_resumed else ""
+    conduct.client_bug = stalled_transaction(history) if conduct.not_resumed else ""
+    has_broken_down = FAULTS[outcome.fault].hits_brokers and conduct.has_broken_down and not conduct.client_bug
+    outage = _outage(deployment, outcome.fault, events) if has_broken_down else None
+    on_outage, of_this_fault = outage and advise_on_outage(outage), history.of_this_fault()
+
+    def advise_on(findings: Findings) -> list[Advice]:
+        advice = [*filter(None, [on_buffer]), *advise(findings, of_this_fault, events)]
+        is_new = on_outage and on_outage.setting not in (given.setting for given in advice)
+        return [on_outage, *advice] if on_outage and is_new else advice
+
+    outcome.advise, outcome.activity = advise_on, history.waits.activity
     outcome.warnings = portability_warnings(history)
-    if FAULTS[outcome.fault].hits_brokers and outcome.conduct.has_broken_down:
-        _explain_outage(deployment, outcome, events)
 
 
 def missed_weak_write(fault: str, used: Used) -> str:
@@ -87,15 +94,6 @@ def missed_weak_write(fault: str, used: Used) -> str:
     if fault == "kill_leader_ahead" and used.weakest_write and used.weakest_write.acks != ACKS_ALL:
         return f"it writes with acks={used.weakest_write.acks}, but the fault hit no such write"
     return ""
-
-
-def _explain_outage(deployment: Deployment, outcome: Outcome, events: Sequence[Event]) -> None:
-    """Add the setting that made the program exit or stall in an outage."""
-    if (outage := _outage(deployment, outcome.fault, events)) is None:
-        return
-    advice = None if outcome.conduct.client_bug else advise_on_outage(outage)
-    if advice and advice.setting not in (given.setting for given in outcome.advice):
-        outcome.advice.insert(0, advice)
 
 
 def _outage(deployment: Deployment, fault: str, events: Sequence[Event]) -> ProgramInOutage | None:

@@ -1,16 +1,15 @@
-"""Judges a service by counting: it owns the input, lets the service drain, and reads the outputs.
+"""Drives a service whose input is ours: lets it drain after each fault, reads its outputs, and asks the judge.
 
-Nothing here depends on requests, so it also works on an external cluster. On ours, the requests explain the result.
-A count that comes out even is final if the outputs look as they did without a fault. Any other is left to
-`decision.py`, which can run a control after the last fault.
+Nothing here depends on requests, so it also works on an external cluster. The findings of a fault are final if they
+leave nothing open. Any others are held back until later outputs or the controls have decided.
 """
 
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
-from copy import copy
 from dataclasses import replace
 from functools import partial
 from itertools import pairwise
+from math import inf
 
 import trio
 
@@ -21,18 +20,20 @@ from brokerdemo.common.topic_partition import TopicPartition
 from brokerdemo.kafka.api.group_membership import GROUP
 from brokerdemo.kafka.client import real_time as time
 from brokerdemo.testing.certify import hints
-from brokerdemo.testing.certify.contents import is_steady
 from brokerdemo.testing.certify.deployment import QUIET_S, WITHIN_S, Deployment
-from brokerdemo.testing.certify.early_commits import drop_relayed
-from brokerdemo.testing.certify.faults import Used
-from brokerdemo.testing.certify.judge import add_findings, explain, missed_weak_write, save_events
+from brokerdemo.testing.certify.driver import explain, missed_weak_write, relays_in_use, save_events
+from brokerdemo.testing.certify.faults import FAULTS, Used
 from brokerdemo.testing.certify.ledger import Ledger
-from brokerdemo.testing.certify.omissions import describe_omissions
-from brokerdemo.testing.certify.outcome import Outcome
-from brokerdemo.testing.certify.stages import Observed, Stage
+from brokerdemo.testing.certify.outcome import Counted, Outcome
 from brokerdemo.testing.certify.targets import used_in
-from brokerdemo.testing.judge.advice import advise
+from brokerdemo.testing.harness.clients.request_log_reader import judged
+from brokerdemo.testing.harness.programs.feed import FIRST_NUMBER
+from brokerdemo.testing.harness.programs.service_spec import DELIVERED
+from brokerdemo.testing.judge.expectations import Expectation, OurFeed, Service
+from brokerdemo.testing.judge.fates import Kind
+from brokerdemo.testing.judge.findings import Findings
 from brokerdemo.testing.judge.matching import TopicRecord
+from brokerdemo.testing.judge.observation import Observation, Stage
 
 FLOWING_INPUTS = 3
 """How many new inputs must have their outputs to show that a service is at work."""
@@ -49,8 +50,8 @@ DRAIN_ROUNDS = 3
 """How often the input that continues during a drain is drained in turn. Some services write only full batches."""
 
 
-class CountingJudge:
-    """The `Judge` that takes the service's progress and its losses from a `Ledger`."""
+class CountingDriver:
+    """The `Driver` that takes the service's progress from a `Ledger`."""
 
     def __init__(self, deployment: Deployment) -> None:
         self._deployment = deployment
@@ -58,10 +59,11 @@ class CountingJudge:
         self._program = deployment.program
         self._feeder = deployment.feeder
         self._traffic = deployment.traffic
-        self.ledger = Ledger(self._options.service.writes, deployment.identifiers.matcher, deployment.line_of)
-        self.ledger.inputs_ns, self.ledger.outputs_ns = self._traffic.inputs_ns, self._traffic.outputs_ns
-        self.stages: list[Stage] = []
-        """The time before the first fault, and then each fault."""
+        self._service = self.describe_service()
+        self.ledger = Ledger(self._service, self._traffic.inputs_ns, self._traffic.outputs_ns)
+        self.inputs_by_stage: list[list[TopicRecord]] = []
+        """The inputs of all topics in each stage from the baseline on, for a control to repeat."""
+        self._outcomes: list[Outcome] = []
         self._per_s: float = self._options.feed_per_s
         self._omits_outputs = False
         """True if the outputs do not show how far the service has got, so that its commits must."""
@@ -77,9 +79,20 @@ class CountingJudge:
         self._unanswered_since_ns: dict[TopicRecord, int] = {}
         """The inputs that had no output at the end of their fault, each with the time of that end."""
 
-    def observed(self) -> Observed:
-        deployment, inputs = self._deployment, self._traffic.all_inputs
-        return Observed(self._options, deployment.identifiers, self.ledger, self.stages, inputs, deployment.index_of)
+    def describe_service(self) -> Service:
+        options, spec = self._options, self._options.service
+        feed = OurFeed(
+            lines=len(spec.feed.templates),
+            first_number=FIRST_NUMBER,
+            index_of=self._deployment.index_of,
+            gives_reason_to_filter=options.is_filter or not options.has_bare_numbers,
+        )
+        expectations = spec.expectations or [Expectation(choice, DELIVERED) for choice in spec.writes]
+        return replace(spec.for_judge(expectations), feed=feed, identifiers=self._deployment.identifiers)
+
+    @property
+    def _has_baseline(self) -> bool:
+        return bool(self.inputs_by_stage)
 
     # --- waiting
 
@@ -179,7 +192,7 @@ class CountingJudge:
         """
         deployment = self._deployment
         is_committed = self._traffic.has_committed(missing)
-        if self.stages and deployment.is_in_last_fault and self.ledger.is_exact:
+        if self._has_baseline and deployment.is_in_last_fault and self.ledger.is_exact:
             return is_committed and not deployment.may_write_after_commit
         return is_committed or self.ledger.has_overtaken(missing)
 
@@ -198,7 +211,7 @@ class CountingJudge:
         cut_ns = await self._cut()
         if await self._while_advancing(lambda: not ledger.missing(cut_ns), cut_ns, QUIET_S):
             return cut_ns
-        if self.stages:
+        if self._has_baseline:
             ledger.reconsider()
 
         def is_over() -> bool:
@@ -228,8 +241,9 @@ class CountingJudge:
         else:
             is_patient = deployment.may_write_after_commit and not ledger.is_exact
             await self._settle(deployment.late_output_s if is_patient else QUIET_S)
-        cut_ns = await self._cut()
-        self._end_stage(None, cut_ns)
+        await self._cut()
+        await deployment.drain_relays(lambda: ledger.is_exact and not ledger.lacking)
+        self._end_stage(await self._cut())
 
     def _has_finished(self, cut_ns: int) -> bool:
         missing = self.ledger.missing(cut_ns)
@@ -243,10 +257,10 @@ class CountingJudge:
 
         The first has `within_s` from the end of its fault, and the others, which change no verdict, `late_output_s`.
         """
-        deployment, since_ns, whole = self._deployment, self._unanswered_since_ns, self.ledger.reopened()
+        deployment, since_ns = self._deployment, self._unanswered_since_ns
 
         def is_over() -> bool:
-            missing = [record for record in whole.missing() if record in since_ns]
+            missing = [record for record in self.ledger.lacking if record in since_ns]
             if not missing or self._is_given_up(missing):
                 return True
             waits_s = [(time.monotonic_ns() - since_ns[record]) / NS_PER_S for record in missing]
@@ -291,16 +305,15 @@ class CountingJudge:
         cut_ns = await self._cut()
         await self._while_advancing(lambda: not self.ledger.missing(), cut_ns, QUIET_S)
         unanswered = self.ledger.missing()
-        self.ledger.forgive(cut_ns, is_for_good=not self.stages)
         self._feeder.resume()
-        if self.stages:
+        if self._has_baseline:
             return
+        self.ledger.stages, self.ledger.closed_ns = (Stage(cut_ns, time.monotonic_ns()),), cut_ns
         await self._take_baseline(cut_ns)
         # Without a commit, the first rebalance would reset the offsets, which no service in production meets.
         if traffic.is_group_expected and not traffic.committed:
             await traffic.read_group()
-            omitted_lines = {line for lines in self.ledger.omitted_lines.values() for line in lines}
-            has_read_all = all(self._deployment.line_of(record) in omitted_lines for record in unanswered)
+            has_read_all = {*map(self.ledger.ties[0].line_of, unanswered)} <= self.ledger.idle_lines
             is_reset_harmless = has_read_all and not self._omits_outputs and not self._options.service.once
             within_s = OPTIONAL_COMMIT_S if is_reset_harmless else max(self._deployment.within_s, WITHIN_S)
             if traffic.group:
@@ -312,18 +325,19 @@ class CountingJudge:
         deployment, ledger = self._deployment, self.ledger
         await deployment.until(lambda: len(ledger.inputs_between(began_ns)) >= SAMPLE_INPUTS, deployment.within_s)
         cut_ns = await self._await_outputs(deployment.late_output_s, rounds=1)
+        start = ledger.stages
         if self._has_moved_past(ledger.missing(cut_ns)):
-            ledger.omit_unanswered_lines(ledger.missing(cut_ns))
+            ledger.stages = (*start, Stage(cut_ns, cut_ns))  # so that an idle line of the feed needs no output
         is_handled = partial(self._while_advancing, until_ns=cut_ns, within_s=deployment.within_s)
         await is_handled(lambda: self._traffic.has_committed(ledger.missing(cut_ns)))
-        done_ns = max(ledger.outputs_ns.values()) if ledger.omitted else time.monotonic_ns()
+        done_ns = max(ledger.outputs_ns.values()) if ledger.idle_lines else time.monotonic_ns()
         if ledger.missing(cut_ns):
             cut_ns = await self._settle()
             self._omits_outputs = True
             # An aggregate may write only when it commits, so the time of its last output shows no lag.
             done_ns = max(ledger.outputs_ns.values()) if ledger.is_exact else cut_ns
-            ledger.omit_unanswered_lines(ledger.missing(cut_ns))
-        sample = self._end_stage(None, cut_ns).inputs
+        ledger.stages = start
+        sample, baseline = ledger.inputs_between(began_ns, cut_ns), self._end_stage(cut_ns)
         if self._options.adapts_rate and done_ns - cut_ns > LAGGING_S * NS_PER_S:
             handled_per_s = len(sample) * NS_PER_S / (done_ns - began_ns)
             self._feeder.per_s = self._per_s = max(SLOWEST_PER_S, handled_per_s / 2)
@@ -331,9 +345,9 @@ class CountingJudge:
         if self._is_silent:
             what = f"after {plural(len(ledger.outputs_ns), 'output')}, the program wrote no more, without any fault"
             raise ClusterError(Code.SCENARIO_BROKEN, what, self._program.excerpt(), hints.on_silence(self._options))
-        if not self._omits_outputs:
-            ledger.learn(sample, kinds=len(self._options.service.feed.templates))
-        ledger.close(cut_ns)
+        ledger.stages = (*start, baseline._replace(recovered_ns=time.monotonic_ns()))
+        for ties in ledger.ties:
+            ties.settle()
         self._rejected = self._feeder.rejected
 
     def did_nothing(self) -> ClusterError:
@@ -394,7 +408,7 @@ class CountingJudge:
             is_output=True,
             inputs=(),
             between_inputs=self._between_inputs,
-            other_outputs=tuple(other_outputs),
+            other_outputs=(*other_outputs, *relays_in_use(self._deployment)),
             coordinator=coordinator,
             last_read=last_input.topic_partition if self._options.counted_topic else None,
         )
@@ -427,61 +441,63 @@ class CountingJudge:
             return f"the fault also stalled the input for {gap_ns / NS_PER_S:.1f} s; add a broker with -n"
         return ""
 
-    async def judge(self, outcome: Outcome, used: Used, since: int) -> None:
+    async def conclude(self, outcome: Outcome, used: Used, since: int) -> None:
         deployment, ledger, recovered_ns = self._deployment, self.ledger, time.monotonic_ns()
         cut_ns = await self._drain_after_fault(outcome)
-        stage = self._end_stage(outcome, cut_ns)
-        stage.after_recovery = ledger.inputs_between(recovered_ns, cut_ns)
-        count = ledger.close(cut_ns)
-        outcome.count = replace(count, rejected=self._feeder.rejected - self._rejected)
+        began_ns, missing = ledger.closed_ns, ledger.missing(cut_ns)
+        stage = self._end_stage(cut_ns, outcome.fault, recovered_ns)
+        outcome.counted = Counted(began_ns, stage, self._feeder.rejected - self._rejected, deployment.identifiers.name)
         self._rejected = self._feeder.rejected
-        self._unanswered_since_ns |= dict.fromkeys(count.missing, cut_ns)
-        is_uneven = self._omits_outputs or bool(count.missing) or count.may_hide_loss
-        outcome.decision.awaits_control = is_uneven or not is_steady(self.observed())
-        outcome.decision.omission = describe_omissions(self._options, ledger)
-        outcome.name_records = deployment.identifiers.name
+        self._unanswered_since_ns |= dict.fromkeys(missing, cut_ns)
+        self._outcomes.append(outcome)
         outcome.feeding.per_s = self._per_s
-        if not count.is_exact:
-            outcome.coverage.is_only_counted = True
-            outcome.decision.hint = hints.on_exact_matching(self._options, list(ledger.outputs_ns)[-1:])
+        outcome.feeding.hint = hints.on_exact_matching(self._options, list(ledger.outputs_ns)[-1:])
         if self._program.runs() and not deployment.is_in_last_fault:
             self._feeder.resume()
         events = await save_events(deployment, since)
+        if not missing:
+            await self._await_retries(cut_ns)
+        observation = await self.observe(cut_ns, may_retry=self._program.runs() and not missing)
+        outcome.is_final = False
+        self.present(await trio.to_thread.run_sync(judged, replace(observation, due_ns=0), self._service))
         if deployment.has_request_logs:
-            await self._add_findings(outcome, cut_ns)
+            deployment.history.waits.note_open(outcome.findings.given_up, cut_ns, runs=self._program.runs())
             explain(deployment, outcome, events)
-            history = copy(deployment.history)  # with the times of this fault
-            history.routine = copy(history.routine)
-            stage.has_relay = bool(deployment.relay_topics)
-            stage.advise = partial(advise, history=history, events=events)
-        if not count.inputs:
+        if not ledger.inputs_between(began_ns, cut_ns):
             outcome.not_judged = "it accepted no input"
         elif self._is_silent:
             outcome.not_judged = f"it wrote no output after the fault; {hints.on_silence(self._options)}"
         elif not outcome.not_judged:
             outcome.not_judged = missed_weak_write(outcome.fault, used)
 
-    async def _add_findings(self, outcome: Outcome, cut_ns: int) -> None:
-        """Add what the requests show and the count cannot: early commits, lost writes to other topics, and causes."""
-        count, service = outcome.count, self._options.service
-        assert count is not None
-        outcome.counted_topics = frozenset([*service.reads, *service.output_topics])
-        if not count.missing:
-            await self._await_retries(outcome.counted_topics, cut_ns)
-        may_retry = self._program.runs() and not count.missing
-        await add_findings(self._deployment, outcome, cut_ns, may_retry=may_retry)
-        outcome.limit_findings()
-        lacks_outputs = self._omits_outputs or count.missing
-        if lacks_outputs and not count.is_exact:
-            # Commits were paired with outputs by their number, so each missing output makes the later ones look late.
-            outcome.coverage.shows_early_commits = False
-            for comparison in outcome.findings.comparisons:
-                comparison.at_risk = []
-        drop_relayed(outcome.findings, self._deployment.history, self._deployment.relay_topics)
+    async def observe(self, until_ns: int, *, may_retry: bool = False) -> Observation:
+        """Return the run so far. Call this after a stage has ended."""
+        inputs_ns, outputs_ns = dict(self.ledger.inputs_ns), dict(self.ledger.outputs_ns)
+        return replace(
+            await self._deployment.logs.observe(until_ns, lambda _: may_retry),
+            inputs_ns=inputs_ns,
+            outputs_ns=outputs_ns,
+            stages=self.ledger.stages,
+            has_rejected_input=self._feeder.rejected > 0,
+            was_restarted=any(o.conduct.has_broken_down or not FAULTS[o.fault].hits_brokers for o in self._outcomes),
+        )
 
-    async def _await_retries(self, counted_topics: frozenset[str], cut_ns: int) -> None:
+    def present(self, findings: Findings, *, is_final: bool = False) -> None:
+        """Give each outcome that is not final its part of the findings. They become final if nothing is left open."""
+        held_back = [outcome for outcome in self._outcomes if not outcome.is_final]
+        for outcome in held_back:
+            assert outcome.counted is not None
+            earlier, stage = self._outcomes[: self._outcomes.index(outcome)], outcome.counted.stage
+            outcome.findings = findings.after([each.findings for each in earlier], stage.fed_ns, stage.drained_ns)
+        # Even the output of a lost input may still come, during a later fault or at the end.
+        is_open = findings.needs or any(o.findings.having(Kind.LOST, Kind.PENDING, Kind.UNKNOWN) for o in held_back)
+        for outcome in held_back:
+            outcome.is_final = is_final or not is_open
+
+    async def _await_retries(self, cut_ns: int) -> None:
         """Wait for the retry of a failed write to a topic that is not counted, because its back-off is unknown."""
-        deployment = self._deployment
+        deployment, service = self._deployment, self._options.service
+        counted_topics = {*service.reads, *service.output_topics, *deployment.relay_topics}
         if all(topic in counted_topics for topic, _ in deployment.history.writes.partitions):
             return
         within_s = deployment.late_output_s if self._unanswered_since_ns else self._retry_within_s
@@ -519,9 +535,9 @@ class CountingJudge:
             deployment.note_exit(outcome, " when it was started again")
         return await self._drain()
 
-    def _end_stage(self, outcome: Outcome | None, cut_ns: int) -> Stage:
+    def _end_stage(self, cut_ns: int, fault: str = "", recovered_ns: float = inf) -> Stage:
         """Record what has been fed and written up to a cut, so that a control can be compared with it."""
-        inputs = self.ledger.open_inputs(cut_ns)
-        stage = Stage(outcome, inputs, fed=self._fed_at_cut, written=len(self.ledger.outputs_ns))
-        self.stages.append(stage)
+        stage, fed = Stage(cut_ns, time.monotonic_ns(), fault, recovered_ns), sum(map(len, self.inputs_by_stage))
+        self.ledger.stages, self.ledger.closed_ns = (*self.ledger.stages, stage), cut_ns
+        self.inputs_by_stage.append(self._traffic.all_inputs[fed : self._fed_at_cut])
         return stage

@@ -1,4 +1,4 @@
-"""Judges a program by its requests and the brokers' logs. That needs neither an input of ours nor an output topic."""
+"""Follows a program by its requests and the brokers' logs. That needs neither an input of ours nor an output topic."""
 
 from collections.abc import Sequence
 from dataclasses import replace
@@ -10,8 +10,8 @@ from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.kafka.client import real_time as time
 from brokerdemo.testing.certify import hints
 from brokerdemo.testing.certify.deployment import Deployment
+from brokerdemo.testing.certify.driver import explain, missed_weak_write, relays_in_use, save_events
 from brokerdemo.testing.certify.faults import STOP_PROGRAM, Used
-from brokerdemo.testing.certify.judge import add_findings, explain, missed_weak_write, save_events
 from brokerdemo.testing.certify.options import Judging
 from brokerdemo.testing.certify.outcome import Fed, Outcome
 from brokerdemo.testing.certify.targets import used_in
@@ -27,8 +27,8 @@ IDLE_NS = 6 * NS_PER_S
 """How long a program must be idle before the check. It may have no group, or commit before it stores a record."""
 
 
-class RequestJudge:
-    """The `Judge` that takes the program's progress and its losses from the request logs."""
+class RequestDriver:
+    """The `Driver` that takes the program's progress from the request logs."""
 
     def __init__(self, deployment: Deployment) -> None:
         self._deployment = deployment
@@ -71,7 +71,8 @@ class RequestJudge:
         used, named = used_in(self._history), self._deployment.options.service.output_topics
         latest = {batch.partition.topic: batch.partition for batch in self._history.writes.batches}
         outputs = [latest[topic] for topic in named if topic in latest]
-        return replace(used, partition=outputs[0], other_outputs=tuple(outputs[1:])) if outputs else used
+        first, *others = dict.fromkeys([*(outputs or [used.partition]), *relays_in_use(self._deployment)])
+        return replace(used, partition=first, other_outputs=tuple(others))
 
     async def await_new_leaders(self, used: Used) -> None:
         moved_ns, writes = time.monotonic_ns(), self._history.writes
@@ -98,7 +99,7 @@ class RequestJudge:
         has_resumed = await self._deployment.until(lambda: not unfinished(), within_s)
         return [] if has_resumed or not self._program.runs() else unfinished()
 
-    async def judge(self, outcome: Outcome, used: Used, since: int) -> None:
+    async def conclude(self, outcome: Outcome, used: Used, since: int) -> None:
         deployment, runs, until_ns = self._deployment, self._program.runs(), time.monotonic_ns()
         is_flushed = False
         if runs and not outcome.conduct.not_resumed:
@@ -110,7 +111,12 @@ class RequestJudge:
             await deployment.empty_groups()
         elif runs and not outcome.conduct.ended:
             deployment.note_exit(outcome)
-        await add_findings(deployment, outcome, until_ns, may_retry=self._program.runs())
+        may_retry = self._program.runs()
+        try:
+            outcome.findings = await deployment.logs.findings(lambda _: may_retry, runs=may_retry, until_ns=until_ns)
+        except ClusterError:
+            if not outcome.conduct.ended:  # a crash is reported even if it came before the output topic existed
+                raise
         events = await save_events(deployment, since)
         explain(deployment, outcome, events)
         # An exit or a stall is evidence in itself, and after SIGTERM the program has nothing to resume.
@@ -121,7 +127,7 @@ class RequestJudge:
         has_outputs = deployment.options.expect or self._history.writes.batches
         if is_sink or not has_outputs:
             # The requests show the input that it has skipped, but not what it has done with the rest.
-            outcome.coverage.shows_losses = bool(outcome.findings.gone)
+            outcome.shows_losses = bool(outcome.findings.gone)
         if is_sink:
             feeder = deployment.feeder
             outcome.feeding.fed = Fed(len(feeder.accepted) - self._fed.inputs, feeder.rejected - self._fed.rejected)
