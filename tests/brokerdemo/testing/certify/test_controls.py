@@ -387,6 +387,7 @@ def backlog(shop):
             "is open, not paid",
         ),
         (lambda shop: {"number": f"INV-{shop.billed:04}"}, lambda shop: backlog(shop) * 2, PASSED, "passed\n"),
+        (lambda shop: {"cents": 1490 + 490 * shop.cluster.faults}, lambda shop: None, FAILED, "is 1980, not 1490"),
         (lambda shop: {"attempt": 1 + shop.cluster.faults}, lambda shop: None, PASSED, "passed\n"),
         (
             lambda shop: {"ref": uuid.uuid4().hex[:6]},

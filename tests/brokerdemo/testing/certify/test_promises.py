@@ -94,6 +94,67 @@ class Repartitions(Shop):
         self.write(orders)
 
 
+class Retries(Shop):
+    """Sends every second order through a topic of its own, and bills it from there `delay_s` later."""
+
+    delay_s = 0
+
+    async def work(self):
+        if self.starts == 1:
+            self.queue, self.done = [], 0
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self.retry)
+            await trio.sleep(0.01)
+            await super().work()
+
+    def write(self, orders):
+        self.bill([order for order in orders if int(order) % 2])
+        self.enqueue([order for order in orders if not int(order) % 2])
+
+    def bill(self, orders):
+        super().write(orders)
+
+    def enqueue(self, orders):
+        super().write(orders, "retries")
+        self.queue += [(self.cluster.now_s, order) for order in orders]
+
+    async def retry(self):
+        cluster, retries, position = self.cluster, {"topic": "retries", "partition": 0, "error": 0}, self.done
+        cluster.ask("OffsetFetch", positions=[{**retries, "group": "billing", "offset": position}])
+        while True:
+            await cluster.available.wait()
+            cluster.ask("Fetch", fetched=[{**retries, "offset": position, "next_offset": len(self.queue)}])
+            position = len(self.queue)
+            if due := [order for at_s, order in self.queue[self.done :] if at_s + self.delay_s < cluster.now_s]:
+                self.bill(due)
+                self.done += len(due)
+                cluster.ask("OffsetCommit", group="billing", committed=[{**retries, "offset": self.done}])
+            await trio.sleep(0.25)
+
+
+class RetriesLate(Retries):
+    delay_s = 7
+
+
+class RetriesTooLate(Retries):
+    delay_s = 600
+
+
+class RetriesAndCommitsFirst(Retries):
+    async def handle(self, orders):
+        await self.cluster.available.wait()
+        self.enqueue([order for order in orders if not int(order) % 2])
+        self.commit()
+        self.bill([order for order in orders if int(order) % 2])
+
+
+class DropsRetriesInTheirOutage(Retries):
+    async def handle(self, orders):
+        if len(orders) > 10 and self.cluster.times_s("kill leader:retries"):
+            orders = [order for order in orders if int(order) % 2]
+        await super().handle(orders)
+
+
 class Crashes(Shop):
     code = 3
 
@@ -239,6 +300,11 @@ class CrashesOnSigterm(Shop):
         (Repeats, f"{KILL} --once", FAILED, "FAILED: it wrote duplicates in kill_leader"),
         (CommitsFirst, KILL, FAILED, "FAILED: it committed inputs before their outputs were safe in kill_leader"),
         (Repartitions, KILL, PASSED, "verdict  passed\n"),
+        (Retries, KILL, PASSED, "verdict  passed\n"),
+        (RetriesLate, KILL, PASSED, "verdict  passed\n"),
+        (RetriesTooLate, KILL, NOT_JUDGED, "safe in retries, but still without an output"),
+        (RetriesAndCommitsFirst, KILL, FAILED, "it committed inputs before their outputs were safe"),
+        (DropsRetriesInTheirOutage, "--fault output_outage", FAILED, "it lost records in output_outage"),
         (LosesAuditRecord, KILL, FAILED, "1 record was acknowledged and then lost: audit/0"),
         (GivesUpAuditRecord, KILL, FAILED, "1 record was given up by the producer: audit/0"),
         (RetriesAuditRecord, KILL, PASSED, "verdict  passed\n"),

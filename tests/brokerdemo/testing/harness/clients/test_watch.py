@@ -14,13 +14,13 @@ EXPECT = {"invoices": "orders"}
 
 class Watched(SimulatedLogs):
     def watch(self, script, expect=None, **options):
-        """Return the result of `run_block`, whatever the verdict. It raises unless it has passed or is empty."""
+        """Return the result of `run_block`, whatever the verdict. It raises unless it has passed."""
         try:
             seen = self.run_block(script, expect, **options)
         except NotPassed as error:
             seen = error.seen
         else:
-            assert seen.verdict == "passed" or (seen.lost is None and not expect)
+            assert seen.verdict == "passed"
         return seen
 
     def run_block(self, script, expect=None, **options):
@@ -35,6 +35,13 @@ class Watched(SimulatedLogs):
 
         return self.run(block)
 
+    def finish_relay(self, group):
+        retries = {"topic": "retries", "partition": 0, "error": 0}
+        self.ask("OffsetFetch", positions=[{**retries, "group": group, "offset": 0}])
+        self.ask("Fetch", connection=group, fetched=[{**retries, "offset": 0, "next_offset": 1}])
+        self.write("invoices", "invoice 100001", key=None)
+        self.ask("OffsetCommit", group=group, committed=[{**retries, "offset": 1}])
+
     async def play(self, script):
         """Take the steps that a script names. A number is a pause in seconds."""
         steps = {
@@ -46,6 +53,12 @@ class Watched(SimulatedLogs):
             "poll": lambda: self.read(1, 1),
             "commit": lambda: self.commit(1),
             "invoice": lambda: self.write("invoices", "invoice 100001", key=None),
+            "paid": lambda: self.write("invoices", "paid", key=None),
+            "read_both": lambda: self.read(0, 2),
+            "commit_both": lambda: self.commit(2),
+            "relay": lambda: self.write("retries", 100_001, key=None),
+            "finish_relay": lambda: self.finish_relay("billing"),
+            "other_finishes_relay": lambda: self.finish_relay("retrier"),
             "dead_letter": lambda: self.write("rejected", "bad 100001", key=None),
             "rejected": lambda: self.write("invoices", "a", made_ms=1, error=NOT_LEADER),
             "unanswered": lambda: self.write("invoices", "a", made_ms=1, error=None, stored=True),
@@ -132,6 +145,22 @@ SERVICE = {"reads": "orders", "writes": "invoices"}
             SERVICE | {"id_of": "value", "decode": lambda record: record.value[-6:]},
             ("passed", 0, 0, []),
         ),
+        ("order join read relay commit finish_relay", SERVICE, ("passed", 0, 0, [])),
+        ("order join read commit relay finish_relay", SERVICE, ("failed", 0, 1, [])),
+        ("order join read relay commit other_finishes_relay", SERVICE, ("not judged", 0, None, [])),
+        ("order join read relay commit other_finishes_relay", SERVICE | {"group": "billing"}, ("failed", 0, 1, [])),
+        (
+            "order join read relay commit other_finishes_relay",
+            SERVICE | {"reads": ["orders", "retries"]},
+            ("passed", 0, 0, []),
+        ),
+        ("order next_order join read_both paid paid commit_both", SERVICE, ("passed", 0, 0, [])),
+        (
+            "order next_order join read_both paid paid commit_both",
+            SERVICE | {"once": True},
+            ("not judged", None, 0, []),
+        ),
+        ("order next_order join read_both paid paid paid commit_both", SERVICE, ("not judged", None, 0, [])),
         ("invoice", {"reads": "orders"}, ("not judged", 0, None, [])),
     ],
 )
