@@ -88,7 +88,8 @@ class CountingDriver:
             gives_reason_to_filter=options.is_filter or not options.has_bare_numbers,
         )
         expectations = spec.expectations or [Expectation(choice, DELIVERED) for choice in spec.writes]
-        return replace(spec.for_judge(expectations), feed=feed, identifiers=self._deployment.identifiers)
+        identifiers, has_our_inputs = self._deployment.identifiers, not spec.deliver
+        return replace(spec.for_judge(expectations), feed=feed, identifiers=identifiers, has_our_inputs=has_our_inputs)
 
     @property
     def _has_baseline(self) -> bool:
@@ -100,6 +101,7 @@ class CountingDriver:
         """Pause the feed, read all topics to their ends, and return a time after the last input."""
         await self._feeder.pause()
         await self._traffic.read_to_end()
+        self._deployment.read_requests()
         self._fed_at_cut = len(self._traffic.all_inputs)
         return time.monotonic_ns()
 
@@ -472,6 +474,7 @@ class CountingDriver:
 
     async def observe(self, until_ns: int, *, may_retry: bool = False) -> Observation:
         """Return the run so far. Call this after a stage has ended."""
+        self._deployment.read_requests()
         inputs_ns, outputs_ns = dict(self.ledger.inputs_ns), dict(self.ledger.outputs_ns)
         return replace(
             await self._deployment.logs.observe(until_ns, lambda _: may_retry),

@@ -154,7 +154,8 @@ class Deployment:
     @property
     def relay_topics(self) -> set[str]:
         """The topics from which the service can finish an input after a crash, although it has committed that input."""
-        return relay_topics(self.history) - {*self.options.service.reads, *self.options.service.output_topics}
+        service = self.options.service
+        return relay_topics(self.history) - {*service.output_topics, *(service.reads if service.deliver else ())}
 
     @property
     def may_write_after_commit(self) -> bool:
@@ -178,6 +179,13 @@ class Deployment:
         # The user's feed has written this record, so look for its `{n}`, which has six digits.
         numbers = map(int, re.findall(rb"\d{6}", b"%b %b" % (readable.key or b"", readable.value or b"")))
         return next((number - FIRST_NUMBER for number in numbers if number in self.feeder.numbers), None)
+
+    def read_requests(self) -> None:
+        """Bring the history up to date. A record that the service has put back into its input topic is no input."""
+        self.logs.read()
+        topic = self.options.counted_topic
+        if not self.options.service.deliver and topic in relay_topics(self.history):
+            self.traffic.forget(batch for batch in self.history.writes.batches if batch.partition.topic == topic)
 
     def _note_accepted(self, index: int, began_ns: int) -> None:
         if not self.options.counted_topic:  # a topic's records count when they can be read
@@ -205,7 +213,7 @@ class Deployment:
         with trio.move_on_after(within_s):
             while self.program.runs():
                 await trio.sleep(COUNTING_POLL_S if self.options.is_counted else request_log_reader.POLL_S)
-                self.logs.read()
+                self.read_requests()
                 # The user's functions may be slow, and must not hold up the feed.
                 if self.options.service.decode or self.options.service.id_of:
                     records = [*self.traffic.inputs_ns, *self.traffic.outputs_ns]

@@ -27,8 +27,8 @@ class Ledger:
     @property
     def ties(self) -> list[Ties]:
         """The outputs of the inputs, for each item of `writes`."""
-        # Records are only ever added, so their numbers show a change.
-        if (state := (len(self.inputs_ns), len(self.outputs_ns), self.stages)) != self._state_of_ties:
+        last_input = next(reversed(self.inputs_ns), None)  # an input may also be taken back
+        if (state := (len(self.inputs_ns), last_input, len(self.outputs_ns), self.stages)) != self._state_of_ties:
             service, records = self._service, (self.inputs_ns, self.outputs_ns)
             self._ties = [Ties.of(service, rule, *records, self.stages) for rule in service.expectations]
             self._state_of_ties = state

@@ -19,7 +19,8 @@ from brokerdemo.kafka.errors import KafkaError
 from brokerdemo.kafka.record_batch import Record
 from brokerdemo.testing.certify.options import CertifyOptions
 from brokerdemo.testing.harness.observation.topic_reader import connected, partition_count
-from brokerdemo.testing.judge.matching import TopicRecord
+from brokerdemo.testing.judge.matching import RecordPosition, TopicRecord
+from brokerdemo.testing.judge.records import SentBatch
 
 READ_WITHIN_S = 60.0
 POLL_S = 0.1
@@ -39,6 +40,7 @@ class Traffic:
         self.committed: dict[PartitionKey, int] = {}
         self.is_group_expected = bool(options.counted_topic)
         """While this is true, all groups are examined until one reads the input."""
+        self._forgotten: set[RecordPosition] = set()
         self._commits_s: list[float] = []
         self._options = options
         self._bootstrap = bootstrap
@@ -67,6 +69,8 @@ class Traffic:
                 if topic not in self._options.service.reads:
                     self.outputs_ns.setdefault(record, time.monotonic_ns())
                     continue
+                if record.position in self._forgotten:
+                    continue
                 self.timestamps_ms[record] = fetched.timestamp_ms
                 if topic == self._options.counted_topic:
                     self.inputs_ns.setdefault(record, time.monotonic_ns())
@@ -74,6 +78,13 @@ class Traffic:
         async with connected(self._bootstrap, self._login) as (connections, _):
             begins = dict.fromkeys(range(await partition_count(connections, topic)), Begin(Place.START))
             await fetch_all(Consumer(topic, begins, to_end=to_end, whole=True), connections, enter)
+
+    def forget(self, batches: Iterable[SentBatch]) -> None:
+        """Leave the records of these batches out of the inputs, whether they have been read already or not."""
+        self._forgotten = {record.position for batch in batches for record in batch.named_records()}
+        for record in [record for record in self.timestamps_ms if record.position in self._forgotten]:
+            del self.timestamps_ms[record]
+            self.inputs_ns.pop(record, None)
 
     @property
     def all_inputs(self) -> list[TopicRecord]:

@@ -193,7 +193,8 @@ class Custody:
         """The topics from which the service may finish an input, each with the reason to doubt that, if any."""
         service, reads = self._ties.service, self._history.reads
         named = {*service.named_topics, self._ties.expectation.inputs, *self._ties.expectation.output_topics}
-        relays = {}
+        inputs = self._ties.expectation.inputs
+        relays = {inputs: ""} if service.has_our_inputs and inputs in relay_topics(self._history) else {}
         for topic in sorted(relay_topics(self._history) - named):
             is_read_by_service = self.group is not None and self.group.has_started_in(topic)
             if service.is_alone or is_read_by_service or topic in service.reads or topic.endswith("-changelog"):
@@ -209,6 +210,8 @@ class Custody:
         relayed: list[tuple[TopicRecord | None, _Copy]] = []
         for topic, doubt in self.relays.items():
             stored = self._observation.stored_in(topic)
+            if topic == self._ties.expectation.inputs:
+                stored = {record: output for record, output in stored.items() if output.batch}
             readers = [group for group in self._history.reads.groups.values() if topic in group.committed_topics]
             readers = [self.group] if self.group in readers else readers
             copies = {

@@ -66,6 +66,8 @@ class Service:
     accepted: frozenset[str] = frozenset()
     is_alone: bool = True
     """False if the requests may include those of other programs, such as a consumer of the test."""
+    has_our_inputs: bool = False
+    """True if our own producer has written all inputs, so that any other record in their topic is a copy of one."""
     feed: OurFeed | None = None
     identifiers: Identifiers | None = None
     """Reads its records, if they may be binary or the user has defined their ids."""

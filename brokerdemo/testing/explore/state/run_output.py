@@ -63,6 +63,12 @@ class RunOutput:
         self.compared_ns = now_ns
         self.records = {topic: observation.committed_in(topic) for topic, _ in sorted(history.writes.partitions)}
         declared = tuple(Expectation(choice, "") for choice in plan.writes)
-        service = Service(expectations=declared, group=plan.group, once=plan.once, ordered=plan.ordered)
+        service = Service(
+            expectations=declared,
+            group=plan.group,
+            once=plan.once,
+            ordered=plan.ordered,
+            has_our_inputs=not plan.has_feed_command,
+        )
         self.findings = judge(observation, service)
         self.is_all_found = not self.lacks_records and not self.doubts

@@ -132,6 +132,29 @@ class Retries(Shop):
             await trio.sleep(0.25)
 
 
+class Requeues(Shop):
+    """Puts every second order back into its input topic once."""
+
+    def write(self, orders):
+        super().write([order.removeprefix("again ") for order in orders if " " in order or int(order) % 2])
+        for order in (order for order in orders if " " not in order and not int(order) % 2):
+            self.requeue(order)
+
+    def requeue(self, order):
+        self.cluster.orders.append(f"again {order}")
+        self.cluster.write("orders", f"again {order}", key=None)
+
+
+class DropsInsteadOfRequeueing(Requeues):
+    dropped = 0
+
+    def requeue(self, order):
+        if self.dropped < self.cluster.faults:
+            self.dropped += 1
+        else:
+            super().requeue(order)
+
+
 class RetriesLate(Retries):
     delay_s = 7
 
@@ -301,6 +324,8 @@ class CrashesOnSigterm(Shop):
         (CommitsFirst, KILL, FAILED, "FAILED: it committed inputs before their outputs were safe in kill_leader"),
         (Repartitions, KILL, PASSED, "verdict  passed\n"),
         (Retries, KILL, PASSED, "verdict  passed\n"),
+        (Requeues, KILL, PASSED, "verdict  passed\n"),
+        (DropsInsteadOfRequeueing, KILL, FAILED, "2 inputs never got an output: orders/0"),
         (RetriesLate, KILL, PASSED, "verdict  passed\n"),
         (RetriesTooLate, KILL, NOT_JUDGED, "safe in retries, but still without an output"),
         (RetriesAndCommitsFirst, KILL, FAILED, "it committed inputs before their outputs were safe"),
