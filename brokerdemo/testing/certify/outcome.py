@@ -238,7 +238,8 @@ class Outcome:
         return replace(
             by_records,
             is_triggered=not self.skipped,
-            is_finished=by_records.is_finished and not self.conduct.not_resumed,
+            # Without an end of our feed, some inputs are always pending. The routine then shows a stall.
+            is_finished=(by_records.is_finished or not self.counted) and not self.conduct.not_resumed,
             is_compared=not self.doubt,
             check_failed=bool(self.check_failure),
             has_crashed=bool(self.conduct.ended),
@@ -292,7 +293,7 @@ class Outcome:
                 yield f"{never}: {self._named(named)}"
             else:
                 yield f"{never}; only the control has written {self._named(named)}"
-        if not findings.evidence().is_finished:
+        if self.counted and not findings.evidence().is_finished:
             unprocessed, names = plural(len(findings.unprocessed), "input"), self._named(findings.unprocessed)
             yield f"{unprocessed} stayed uncommitted, without an output: {names}"
         if wrong := findings.wrong:

@@ -101,8 +101,10 @@ class RequestDriver:
 
     async def conclude(self, outcome: Outcome, used: Used, since: int) -> None:
         deployment, runs, until_ns = self._deployment, self._program.runs(), time.monotonic_ns()
-        is_flushed = False
+        is_flushed, due_ns = False, 0  # a program that has ended has no time to finish the inputs in its relays
         if runs and not outcome.conduct.not_resumed:
+            due_ns = until_ns
+            until_ns = await self._await_relays(due_ns)
             has_retried = await self._await_retries(until_ns)
             is_flushed = not has_retried
         if is_flushed:  # SIGTERM is its last chance to write the records that it holds
@@ -113,7 +115,9 @@ class RequestDriver:
             deployment.note_exit(outcome)
         may_retry = self._program.runs()
         try:
-            outcome.findings = await deployment.logs.findings(lambda _: may_retry, runs=may_retry, until_ns=until_ns)
+            outcome.findings = await deployment.logs.findings(
+                lambda _: may_retry, runs=may_retry, until_ns=until_ns, due_ns=due_ns
+            )
         except ClusterError:
             if not outcome.conduct.ended:  # a crash is reported even if it came before the output topic existed
                 raise
@@ -138,6 +142,18 @@ class RequestDriver:
             await self._program.stop(1)  # or it would fail every later fault for the same reason
         if is_flushed or outcome.conduct.not_resumed:
             self._history.killed(time.monotonic_ns())
+
+    async def _await_relays(self, due_ns: int) -> int:
+        """Wait for the inputs up to `due_ns` that are in a topic of the program's own. Return the time to judge."""
+        deployment, until_ns = self._deployment, due_ns
+        deadline_s = trio.current_time() + self._retry_within_s
+        while deployment.relay_topics and self._program.runs() and trio.current_time() < deadline_s:
+            if not (await deployment.logs.preview(until_ns, lambda _: True, due_ns)).waiting:
+                break
+            deployment.progress.activity = "waiting for the inputs in the program's own topics"
+            await trio.sleep(RECHECK_S)
+            until_ns = time.monotonic_ns()
+        return until_ns
 
     async def _await_retries(self, until_ns: int) -> bool:
         """Wait for the records that a retry may still deliver, because its back-off is unknown. False on a timeout."""

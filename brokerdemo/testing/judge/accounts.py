@@ -52,9 +52,11 @@ def by_ties(ties: Ties, excuses: Mapping[TopicRecord, Ruling] = frozendict()) ->
         for record, outputs in (ties.outputs.items() if repeated else ())
         if (its_repeats := [Repeat(each, ties.outputs_ns[each]) for each in outputs if each in repeated])
     }
-    sight = Sight(names_inputs=ties.is_exact, tells_outputs_apart=ties.is_exact, each_write=ties.is_one_to_one)
+    sight = Sight(names_inputs=ties.is_exact, tells_outputs_apart=not ties.only_counted, each_write=ties.is_one_to_one)
     account = Account(ties=ties, method=ties.matching.method, sight=sight, repeats=repeats, excuses=excuses)
-    return account.doubting(hidden_by_counting(ties, has_surplus=ties.may_hide_loss) if not ties.is_exact else "")
+    why = hidden_by_counting(ties, has_surplus=ties.may_hide_loss)
+    in_doubt = (record for match in ties.only_counted for record in match.inputs if why)
+    return replace(account, doubts=dict.fromkeys(in_doubt, unknown(why)))
 
 
 def hidden_by_counting(ties: Ties, *, has_surplus: bool) -> str:

@@ -183,7 +183,8 @@ def _on_output_in_flight(comparison: Comparison, history: ProgramHistory) -> Adv
 
 def _on_early_commit(violation: Fate, output: SentBatch, group: Group) -> Advice:
     """Return the fix for an input that was committed too early. It depends on how the group commits."""
-    record, committed_ns = violation.record, violation.committed_ns
+    relay, committed_ns = violation.trace.hold.released_in, violation.committed_ns
+    record = f"the copy of {violation.record} in {relay}" if relay else violation.record
     if output.fields.transactional and not group.producer_ids:
         why = f"{record} was committed outside the transaction of its output, and before it"
         return Advice("", f"{why}: send the offsets to the transaction")

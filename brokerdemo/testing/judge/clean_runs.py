@@ -77,6 +77,7 @@ def _account(
             for record, outputs in difference.outputs.items()
         },
         excuses={record: _DIVERTED if record in difference.outputs else AS_WITHOUT_FAULT for record in unanswered},
+        missing={record: record for record in missing if record not in inputs_ns},  # such as the summary of a batch
         wrong=wrong_by_input(difference, sources.get),
         unexpected=difference.unexpected,
     ).doubting(difference.doubt)

@@ -37,6 +37,8 @@ class Hold(NamedTuple):
     """Why those two times differ, and which option would decide."""
     waits_in: str = ""
     """The relay from which the service has yet to finish the input."""
+    released_in: str = ""
+    """The relay in which the last copy of the input was committed, if it has gone through one."""
     is_given_up: bool = False
     """True if the service will not come back to the input."""
 
@@ -103,15 +105,18 @@ class Custody:
         own = sorted(self._copies.get(record, ()))
         possible = own
         for _ in self._untied if committed_ns < inf else ():  # each of these relays may be one step of the input's way
-            latest_ns = _released_ns(committed_ns, possible)
+            latest_ns, _ = _release(committed_ns, possible)
             possible = sorted({*possible, *self._possible_copies(record, latest_ns)})
-        waits_in = next((copy.topic for copy in possible if self._is_waiting(copy)), "")
+        has_had_time = self._observation.is_time_up and self._ties.inputs_ns[record] <= self._observation.due_ns
+        waits_in = next((copy.topic for copy in possible if self._is_waiting(copy, has_had_time=has_had_time)), "")
+        released_ns, released_in = _release(committed_ns, [copy for copy in own if not copy.doubt])
         return Hold(
             committed_ns=committed_ns,
-            released_ns=_released_ns(committed_ns, [copy for copy in own if not copy.doubt]),
-            latest_ns=_released_ns(committed_ns, possible),
+            released_ns=released_ns,
+            latest_ns=_release(committed_ns, possible)[0],
             doubt=next((copy.doubt for copy in possible if copy.doubt), ""),
             waits_in=waits_in,
+            released_in=released_in,
             is_given_up=not waits_in and (committed_ns < inf or self._has_moved_past(record)),
         )
 
@@ -132,11 +137,11 @@ class Custody:
         waits_in = next((copy.topic for _, copy in self._relayed if self._is_waiting(copy)), "")
         return Hold(waits_in=waits_in, is_given_up=not waits_in and self._observation.is_finished)
 
-    def _is_waiting(self, copy: _Copy) -> bool:
+    def _is_waiting(self, copy: _Copy, *, has_had_time: bool = False) -> bool:
         """Return whether the service may yet finish an input from a copy. A changelog has no commit to show that."""
         if copy.topic in self._consumed_relays:
             return copy.committed_ns == inf
-        return not self._observation.is_finished
+        return not self._observation.is_finished and not has_had_time
 
     @cached_property
     def _consumed_relays(self) -> set[str]:
@@ -272,13 +277,13 @@ def _is_unconfirmed(output: Output) -> bool:
     return output.batch is not None and output.batch.lacks_acknowledgement
 
 
-def _released_ns(committed_ns: float, copies: Sequence[_Copy]) -> float:
-    """Return when a chain of copies, in the order in which they became safe, has ended."""
-    released_ns = committed_ns
+def _release(committed_ns: float, copies: Sequence[_Copy]) -> tuple[float, str]:
+    """Return when a chain of copies, in the order in which they became safe, has ended, and in which relay."""
+    released_ns, topic = committed_ns, ""
     for copy in copies:
-        if copy.safe_ns <= released_ns:
-            released_ns = max(released_ns, copy.committed_ns)
-    return released_ns
+        if copy.safe_ns <= released_ns <= copy.committed_ns:
+            released_ns, topic = copy.committed_ns, copy.topic
+    return released_ns, topic
 
 
 # --- which group is the service

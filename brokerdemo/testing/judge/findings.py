@@ -5,7 +5,8 @@ and is not in the log. A write that its producer gave up on also counts as lost,
 its input again, or the fates of the inputs show what it has cost.
 """
 
-from collections.abc import Hashable, Iterator, Mapping, Sequence
+from collections import defaultdict
+from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 from math import inf
@@ -182,7 +183,8 @@ class Findings:
         identities.update((group, record.position) for group, records in self.skipped.items() for record in records)
         for comparison in self.comparisons:
             for fate in comparison.fates:
-                identities.add(_identity_of_fate(comparison.expectation, fate))
+                if fate.kind is not Kind.PENDING or fate.trace.t_ns <= self.due_ns:
+                    identities.add(_identity_of_fate(comparison.expectation, fate))
                 identities.update((comparison.expectation, repeat) for repeat in fate.trace.repeats)
         return identities
 
@@ -244,6 +246,11 @@ class Findings:
         return [fate for fate in self.having(Kind.PENDING) if fate.trace.t_ns <= self.due_ns]
 
     @property
+    def waiting(self) -> list[Fate]:
+        """The pending fates of inputs that the service has saved in a relay."""
+        return [fate for fate in self.pending if fate.trace.hold.waits_in]
+
+    @property
     def unprocessed(self) -> list[TopicRecord]:
         return sorted({fate.record for fate in self.pending})
 
@@ -299,7 +306,7 @@ class Findings:
         for fate in self.having(Kind.UNKNOWN):
             if not is_checked or fate.may_be is Kind.AT_RISK:
                 return fate.reason
-        if relays := [fate.trace.hold.waits_in for fate in self.pending if fate.trace.hold.waits_in]:
+        if relays := [fate.trace.hold.waits_in for fate in self.waiting]:
             return f"{plural(len(relays), 'input is', 'inputs are')} safe in {relays[0]}, but still without an output"
         return ""
 
@@ -307,7 +314,7 @@ class Findings:
         """Return what the records show of a service that has had its time. The tool adds what its process has done."""
         return Evidence(
             is_triggered=True,
-            is_finished=all(fate.trace.hold.waits_in for fate in self.pending),
+            is_finished=len(self.waiting) == len(self.pending),
             is_compared=not self.doubt(),
             lost=len(self.gone),
             at_risk=len(self.at_risk),
@@ -331,11 +338,23 @@ class Findings:
             if not self.service.feed:  # the lost inputs of our own feed have a line of their own, with their contents
                 verb = "committed" if any(fate.committed_ns for fate in comparison.gone) else "left out"
                 lines += finding(sorted(fate.record for fate in comparison.gone), f"{verb} with no output in {topic}")
-            early = sorted(fate.record for fate in comparison.at_risk if fate.trace.is_certain)
-            lines += finding(early, f"committed before the copy in {topic} was acknowledged")
+            for relay, records in _by_relay(comparison.gone).items():
+                if relay:
+                    lines += finding(records, f"saved in {relay}, and committed there with no output")
+            for relay, records in _by_relay(fate for fate in comparison.at_risk if fate.trace.is_certain).items():
+                where = f" in {relay}" if relay else ""
+                lines += finding(records, f"committed{where} before the copy in {topic} was acknowledged")
             unsure = sorted(fate.record for fate in comparison.at_risk if not fate.trace.is_certain)
             lines += finding(unsure, f"committed while {topic} had too few outputs, of which some were missing or late")
         return lines
+
+
+def _by_relay(fates: Iterable[Fate]) -> Mapping[str, list[TopicRecord]]:
+    """Group inputs by the relay in which they were last committed. That is "" for their own topic."""
+    records = defaultdict(list)
+    for fate in sorted(fates, key=lambda fate: fate.record.position):
+        records[fate.trace.hold.released_in].append(fate.record)
+    return records
 
 
 def _identity(batch: SentBatch) -> Hashable:
@@ -345,7 +364,8 @@ def _identity(batch: SentBatch) -> Hashable:
 
 def _identity_of_fate(expectation: Expectation, fate: Fate) -> Hashable:
     """Return what identifies a fate in every verdict. An input is reported again if it fails or comes into doubt."""
-    return expectation, fate.trace.record, fate.kind in _FAILURES, fate.kind is Kind.UNKNOWN
+    is_in_doubt = fate.kind is Kind.UNKNOWN or (fate.kind is Kind.PENDING and bool(fate.trace.hold.waits_in))
+    return expectation, fate.trace.record, fate.kind in _FAILURES, is_in_doubt
 
 
 def records_were(count: int) -> str:

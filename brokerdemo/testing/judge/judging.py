@@ -86,12 +86,22 @@ class _Followed:
         self._observation = observation
         self._stored = stored = _stored_outputs(observation, ties.expectation) if stored is None else stored
         self.custody = Custody(observation, ties, stored)
+        self._answered_earlier = set(() if ties.is_exact else self._inputs_of_old_outputs(ties))
         # Where inputs share an identifier, there must be as many safe outputs as released inputs at any time.
         self._paired = ties if ties.is_exact else replace(ties, stages=(), rank=self._time_of)
         self.ties = ties if ties.stages else self._paired
 
     def _time_of(self, record: TopicRecord) -> float:
-        return self._stored[record].safe_ns if record in self._stored else self.custody.of(record).latest_ns
+        if record in self._stored:
+            return self._stored[record].safe_ns
+        return 0 if record in self._answered_earlier else self.custody.of(record).latest_ns
+
+    def _inputs_of_old_outputs(self, ties: Ties) -> Iterator[TopicRecord]:
+        """Yield as many inputs from before the history as have an output from that time, for each identifier."""
+        for inputs, outputs in ties.matching.matches:
+            old_outputs = sum(not self._stored.get(record, Output(inf)).safe_ns for record in outputs)
+            old_inputs = (record for record in inputs if not ties.inputs_ns[record])
+            yield from sorted(old_inputs, key=self.custody.is_before_start, reverse=True)[:old_outputs]
 
     def compare(self, account: Account) -> Comparison:
         ties, custody, history = self.ties, self.custody, self._observation.history
@@ -222,10 +232,9 @@ def _check_topics(observation: Observation, expectation: Expectation) -> None:
     """Raise `WrongExpectationError` if a topic does not exist, or if nobody has read the input."""
     logs, read = observation.logs, observation.history.reads.topics
     existing = {topic for topic, _ in logs}
-    # One of the output topics suffices, because a dead letter topic may not exist yet.
-    for topics in ([expectation.inputs], expectation.output_topics):
-        if existing.isdisjoint(topics):
-            raise WrongExpectationError(f"expect {expectation}: there is no topic {topics[0]!r}")
+    for topic in (expectation.inputs, *expectation.output_topics):
+        if topic not in existing:
+            raise WrongExpectationError(f"expect {expectation}: there is no topic {topic!r}")
     is_due = expectation.covers_unread and any(log.end for key, log in logs.items() if key.topic == expectation.inputs)
     if expectation.inputs not in read and not is_due:
         why = f"nobody read a record of {expectation.inputs} (read: {', '.join(sorted(read)) or 'nothing'})"

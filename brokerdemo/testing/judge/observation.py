@@ -61,6 +61,8 @@ class Observation:
     """The batches that may still be retried, and so do not count as given up."""
     due_ns: float = inf
     """The time of the last input that the service has been given time for. A producer may go on writing after it."""
+    is_time_up: bool = False
+    """True if the tool is not going to wait any longer for the outputs of those inputs."""
     is_finished: bool = False
     """True if the service has ended or claimed to be done, so that it holds nothing in its memory any more."""
     inputs_ns: Mapping[TopicRecord, int] | None = None

@@ -11,7 +11,7 @@ from functools import cached_property
 from itertools import accumulate, pairwise
 from math import inf
 
-from brokerdemo.testing.judge.content import duplicates_in
+from brokerdemo.testing.judge.content import duplicates_in, exact
 from brokerdemo.testing.judge.expectations import Expectation, Service
 from brokerdemo.testing.judge.matching import Match, Matching, TopicRecord
 from brokerdemo.testing.judge.observation import BASELINE, START, Stage
@@ -142,12 +142,19 @@ class Ties:
         ]
 
     @cached_property
+    def only_counted(self) -> list[Match]:
+        """The matches whose inputs cannot be told apart. Among unique inputs, equal ones are one input sent twice."""
+        matches = self.matching.matches
+        shared = [match for match in matches if len(match.inputs) > 1 and match.outputs]
+        are_most_unique = 2 * sum(len(match.inputs) == 1 for match in matches) > len(self.inputs_ns)
+        return [match for match in shared if not are_most_unique or len(set(map(exact, match.inputs))) > 1]
+
+    @cached_property
     def may_hide_loss(self) -> bool:
         """True if inputs that cannot be told apart have had surplus outputs, other than the same number for all."""
-        shared = [match for match in self.matching.matches if len(match.inputs) > 1 and match.outputs]
-        ratios = {len(match.outputs) / len(match.inputs) for match in shared}
+        ratios = {len(match.outputs) / len(match.inputs) for match in self.only_counted}
         is_fan_out = not self.is_one_to_one and len(ratios) == 1 and min(ratios).is_integer()
-        return not is_fan_out and any(self._has_had_surplus(match) for match in shared)
+        return not is_fan_out and any(map(self._has_had_surplus, self.only_counted))
 
     def _has_had_surplus(self, match: Match) -> bool:
         at_start, *later = self._deficits(match)

@@ -115,6 +115,10 @@ def test_watch(brokers):
         orders.produce("orders", b"1")
         orders.flush()
 
+def test_ends_soon(brokers):
+    start(brokers, "wrong")
+    brokers.event("login_rejected", within="60s")
+
 def after(seconds):
     end = time.monotonic() + seconds
     return lambda: time.monotonic() > end
@@ -139,6 +143,6 @@ def test_accepted(brokers, accept):
 def test_a_rejected_service_ends_the_wait_of_its_test(project: Path) -> None:
     (project / "test_shop.py").write_text(REJECTED)
     _, out = run(project)
-    assert failed_in(out) == ["test_until", "test_watch"], out
-    assert "2 failed, 3 passed" in out
+    assert failed_in(out) == ["test_until", "test_watch", "test_ends_soon"], out
+    assert "3 failed, 3 passed" in out
     assert "the brokers have rejected the program: the login of client rdkafka has failed: PLAIN" in out

@@ -165,7 +165,7 @@ def _on_early_commits(exploration: Exploration) -> list[str]:
     where = "without any fault" if exploration.early_commits else next(early)
     return [
         f"{records_were(exploration.overall.at_risk)} committed before the output was acknowledged, {where}",
-        "commit only after the delivery; if the program keeps them elsewhere meanwhile, pass --accept at-risk",
+        "commit only after the delivery, also in a retry topic; if they are safe outside Kafka, pass --accept at-risk",
     ]
 
 

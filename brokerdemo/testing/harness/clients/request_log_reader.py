@@ -95,7 +95,7 @@ class RequestLogs:
         deadline = trio.current_time() + OUTPUT_WITHIN_S
         while True:
             is_last = trio.current_time() >= deadline
-            findings = await self.preview(until_ns, may_retry, due_ns)
+            findings = await self.preview(until_ns, may_retry, due_ns, is_time_up=True)
             is_late = runs and bool(findings.having(Kind.LOST))
             if is_last or not (is_late or any(not batch.acks for batch in findings.lost_writes)):
                 break
@@ -119,9 +119,11 @@ class RequestLogs:
         in_flight = list(filter(may_retry, self.history.writes.unsettled(until_ns)))
         return Observation(history=self.history, logs=logs, until_ns=until_ns, in_flight=in_flight)
 
-    async def preview(self, until_ns: int, may_retry: Callable[[SentBatch], bool], due_ns: int = 0) -> Findings:
+    async def preview(
+        self, until_ns: int, may_retry: Callable[[SentBatch], bool], due_ns: int = 0, *, is_time_up: bool = False
+    ) -> Findings:
         """Return what `findings` would report at this moment, without marking it as reported."""
-        observation = replace(await self.observe(until_ns, may_retry), due_ns=due_ns)
+        observation = replace(await self.observe(until_ns, may_retry), due_ns=due_ns, is_time_up=is_time_up)
         return (await trio.to_thread.run_sync(judged, observation, self.service)).after(self._reported)
 
     def _partition_logs(self, topics: Collection[str]) -> dict[TopicPartition, Log]:
@@ -149,7 +151,7 @@ def judged(observation: Observation, service: Service) -> Findings:
     try:
         return judge(observation, service)
     except WrongExpectationError as error:
-        do = "name the topics that the service reads and writes; an expectation is OUTPUT=INPUT"
+        do = "check the names of the service's topics, group and id field; an expectation is OUTPUT=INPUT"
         raise ClusterError(Code.USAGE, str(error), "", do) from None
 
 

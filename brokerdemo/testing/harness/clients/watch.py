@@ -296,8 +296,25 @@ class Seen:
     def _notes(self) -> list[str]:
         doubts = [self._doubt] if self._doubt else []
         unprocessed = finding(self._known.unprocessed, "still without an output")
-        notes = [*doubts, *self._known.lines(), *unprocessed, *self.advice, *self._known.comparisons]
+        repeated = finding(self._known.duplicates if self._options.service.once else (), "written again")
+        notes = [
+            *doubts,
+            *self._known.lines(),
+            *unprocessed,
+            *repeated,
+            *self._hint_at_filter(),
+            *self.advice,
+            *self._known.comparisons,
+        ]
         return [visible_line(str(note)) for note in (*notes, *(f"warning: {warning}" for warning in self.warnings))]
+
+    def _hint_at_filter(self) -> list[str]:
+        """Return a note on inputs without an output for which the requests show no cause. A watch has no control."""
+        service = self._options.service
+        if self.advice or service.id_of or not any(comparison.gone for comparison in self._known.comparisons):
+            return []
+        how = service.written("name with --id a field that those lack", "let id_of return None for those")
+        return [f"if the service drops some inputs on purpose, {how}"]
 
     def as_json(self) -> dict[str, Any]:
         """Convert the result for JSON output.

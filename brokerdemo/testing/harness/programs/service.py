@@ -129,15 +129,15 @@ class Service:
             self._crash = ServiceFailure(CRASHED, "a service crashed: " + "\n".join(self._describe()))
             self._failures.append(self._crash)
 
-    async def _raise_if_rejected(self, *, has_crashed: bool = False) -> None:
+    async def _raise_if_rejected(self, *, has_ended: bool = False) -> None:
         """Raise AssertionError, once, if the brokers have rejected the service.
 
-        Pass `has_crashed` only after the test, which until then may be waiting for that crash.
+        Pass `has_ended` only after the test, which until then may be waiting for a crash or a recovery.
         """
         rejections = self._rejections
         if rejections is None or rejections.is_at_work or self._program.exit_code in _NO_CRASH:
             self._rejections = None
-        elif error := await rejections.error(has_ended=has_crashed):
+        elif error := await rejections.error(has_ended=has_ended):
             self._rejections = None
             self._failures.insert(0, ServiceFailure(REJECTED, f"{shown_command(self.command)}: {error}"))
             raise AssertionError(self._failures[0].text)
@@ -148,7 +148,7 @@ class Service:
         if self._rejections:
             # A rejection is among the failures below, and the cleanup reports a cluster that does not answer.
             with suppress(AssertionError, ClusterError, OSError):
-                self._call(partial(self._raise_if_rejected, has_crashed=self._crash is not None))
+                self._call(partial(self._raise_if_rejected, has_ended=True))
             self._rejections = None  # the rejections of a later test may be those of its own clients
         failures, self._failures = self._failures, []
         return [failure for failure in failures if failure.name not in self._accepted]

@@ -94,6 +94,12 @@ class Repartitions(Shop):
         self.write(orders)
 
 
+class DropsBesideItsChangelog(Drops):
+    def write(self, orders):
+        super().write(["state"], "shop-store-changelog")
+        super().write(orders)
+
+
 class Retries(Shop):
     """Sends every second order through a topic of its own, and bills it from there `delay_s` later."""
 
@@ -375,6 +381,9 @@ def test_the_verdict_on_other_shapes_of_services(cluster, service, topics, code,
         (Drops, "--fault output_outage --expect invoices=orders", FAILED, "it lost records in output_outage"),
         (CommitsFirst, f"{KILL} --expect invoices=orders", FAILED, "before their outputs were safe in kill_leader"),
         (Shop, f"{KILL} --expect invoices=orders", PASSED, "passed; not covered: the contents of its outputs"),
+        (DropsBesideItsChangelog, f"{KILL} --expect invoices=orders --within 3s", FAILED, "it lost records"),
+        (RetriesLate, f"{KILL} --expect invoices=orders", PASSED, "verdict  passed"),
+        (RetriesTooLate, f"{KILL} --expect invoices=orders --within 3s", NOT_JUDGED, "safe in retries"),
         (Crashes, KILL, FAILED, "| its last line"),
         (Crashes, "--fault output_outage", FAILED, "it did not run or end properly in output_outage"),
         (GivesUp, "--fault output_outage", FAILED, "delivery.timeout.ms"),

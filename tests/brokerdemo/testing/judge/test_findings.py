@@ -454,6 +454,18 @@ def test_a_missing_output_counts_once_and_only_if_it_was_committed_or_all_work_i
     assert [str(record) for record in findings.gone] == [f"orders/0 offset {offset} key 'k'" for offset in (0, 8, 9)]
 
 
+def test_a_missing_output_that_names_no_input_is_lost_too(billing):
+    clean = Clients()
+    clean.write("invoices", *invoices(range(10)), "the end")
+    records = clean.read_logs()["invoices", 0].records
+    billing.references = [
+        Reference("invoices", billing.read_logs()["orders", 0].records, [records], None, has_check=False)
+    ]
+    billing.write("invoices", *invoices(range(10)))
+    billing.commit(10)
+    assert [record.value for record in billing.judged(is_finished=True).gone] == [b"the end"]
+
+
 @pytest.mark.parametrize(("acks", "is_redone", "lost"), [(0, True, 0), (0, False, 1), (1, True, 1)])
 def test_a_dropped_batch_with_acks_0_is_no_loss_if_its_input_is_processed_again(billing, acks, is_redone, lost):
     clean = Clients()

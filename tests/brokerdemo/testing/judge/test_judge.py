@@ -289,6 +289,7 @@ def test_a_delayed_end_of_a_transaction_does_not_end_the_next_one(billing):
 @pytest.mark.parametrize(("rejected", "gone"), [([1, 3], []), ([3], [1]), ([], [1, 3])])
 def test_an_input_may_have_its_output_in_either_of_several_topics(billing, rejected, gone):
     billing.expect("invoices,rejected")
+    billing.segments["rejected"] = []
     billing.write("invoices", *invoices([0, 2, 4]))
     for number in rejected:
         billing.write("rejected", f'{{"reason": "too large", "order": {100 + number}}}')

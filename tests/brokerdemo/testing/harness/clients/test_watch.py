@@ -59,6 +59,7 @@ class Watched(SimulatedLogs):
             "relay": lambda: self.write("retries", 100_001, key=None),
             "finish_relay": lambda: self.finish_relay("billing"),
             "other_finishes_relay": lambda: self.finish_relay("retrier"),
+            "changelog": lambda: self.write("shop-changelog", "state", key=None),
             "dead_letter": lambda: self.write("rejected", "bad 100001", key=None),
             "rejected": lambda: self.write("invoices", "a", made_ms=1, error=NOT_LEADER),
             "unanswered": lambda: self.write("invoices", "a", made_ms=1, error=None, stored=True),
@@ -146,6 +147,7 @@ SERVICE = {"reads": "orders", "writes": "invoices"}
             ("passed", 0, 0, []),
         ),
         ("order join read relay commit finish_relay", SERVICE, ("passed", 0, 0, [])),
+        ("order join read changelog commit", SERVICE, ("failed", 1, 0, [])),
         ("order join read commit relay finish_relay", SERVICE, ("failed", 0, 1, [])),
         ("order join read relay commit other_finishes_relay", SERVICE, ("not judged", 0, None, [])),
         ("order join read relay commit other_finishes_relay", SERVICE | {"group": "billing"}, ("failed", 0, 1, [])),
@@ -167,6 +169,37 @@ SERVICE = {"reads": "orders", "writes": "invoices"}
 def test_the_description_of_a_service_decides_the_result(cluster, script, options, result):
     fields = cluster.watch(script, **options).as_json()["result"]
     assert (fields["verdict"], fields["lost"], fields["at_risk"], fields["accepted"]) == result
+
+
+def test_the_outputs_from_before_the_block_do_not_make_up_for_a_loss(cluster):
+    cluster.feed(1, 2, 3)
+    cluster.write("invoices", *["paid"] * 3, key=None)
+
+    async def block():
+        async with Watch(cluster, **SERVICE):
+            cluster.feed(4, 5)
+            cluster.join(offset=3)
+            cluster.read(3, 5)
+            cluster.write("invoices", "paid", key=None)
+            cluster.commit(5)
+
+    with pytest.raises(NotPassed, match=r"(?s)1 lost.*drops some inputs on purpose, let id_of return None"):
+        cluster.run(block)
+
+
+def test_an_input_that_was_sent_twice_leaves_no_doubt_about_the_others(cluster):
+    numbers = [*range(100_001, 100_011), 100_010]
+
+    async def block():
+        async with Watch(cluster, **SERVICE, once=True) as seen:
+            cluster.feed(*numbers)
+            cluster.join(offset=0)
+            cluster.read(0, 11)
+            cluster.write("invoices", *(f"invoice {number}" for number in numbers), key=None)
+            cluster.commit(11)
+        return seen
+
+    assert cluster.run(block).verdict == "passed"
 
 
 def test_a_second_input_that_nobody_has_read_is_not_judged(cluster):
@@ -241,6 +274,7 @@ def test_a_block_that_has_failed_is_not_judged(cluster):
         ("", {"group": "billing"}, "the group belongs to an expectation"),
         ("", {"id_field": "id"}, "the id field belongs to an expectation"),
         ("", {"expect": {"invoices,orders": "orders"}}, "names one topic twice"),
+        ("order join read invoice commit", {"expect": {"invoices,rejectd": "orders"}}, "rejectd"),
         ("order join read", {"expect": {"bills": "orders"}}, "bills"),
         ("order join read invoice commit", {"expect": EXPECT, "group": "audit"}, "audit"),
         ("order join read invoice commit", {"expect": EXPECT, "id_field": "order_no"}, "order_no"),
