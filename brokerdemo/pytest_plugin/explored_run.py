@@ -1,5 +1,6 @@
 """One run under the `explore` marker: which points a test can have, and how one is carried out beside its body."""
 
+import os
 import re
 import threading
 from collections.abc import Callable, Iterable, Iterator
@@ -30,7 +31,7 @@ from brokerdemo.testing.harness.observation.waiting import run_in_real_time
 from brokerdemo.testing.harness.programs.program import STOPPED
 from brokerdemo.testing.harness.programs.service import Service
 from brokerdemo.testing.harness.programs.service_options import WatchedOptions, refuse_unknown
-from brokerdemo.testing.harness.programs.service_rejections import own_addresses
+from brokerdemo.testing.harness.programs.service_rejections import addresses_of
 from brokerdemo.testing.harness.programs.service_runner import ServiceRunner
 from brokerdemo.testing.judge.history import ProgramHistory
 
@@ -302,7 +303,7 @@ class _FaultDriver:
 
     def _of_other_processes(self, id_of: Callable[[LogEntry], str]) -> set[str]:
         """Return the ids whose latest request has not come from the test's process."""
-        clients, own = {id_of(entry): entry.client for entry in self._history.requests}, own_addresses()
+        clients, own = {id_of(entry): entry.client for entry in self._history.requests}, addresses_of(os.getpid())
         return {name for name, client in clients.items() if name and client not in own}
 
     def _wait_until(self, condition: Callable[[], object]) -> bool:

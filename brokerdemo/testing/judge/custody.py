@@ -212,26 +212,33 @@ class Custody:
     @cached_property
     def _relayed(self) -> list[tuple[TopicRecord | None, _Copy]]:
         """The records of the relays, each after the input whose copy it is, or None if it names no single input."""
-        relayed: list[tuple[TopicRecord | None, _Copy]] = []
-        for topic, doubt in self.relays.items():
-            stored = self._observation.stored_in(topic)
-            if topic == self._ties.expectation.inputs:
-                stored = {record: output for record, output in stored.items() if output.batch}
-            readers = [group for group in self._history.reads.groups.values() if topic in group.committed_topics]
-            readers = [self.group] if self.group in readers else readers
-            copies = {
-                # Without an acknowledgement, the service has relied on luck.
-                record: _Copy(inf if _is_unconfirmed(output) else output.safe_ns, commit_ns, topic, doubt)
-                for record, output in stored.items()
-                for commit_ns in [max((self._commit_ns(reader, record) for reader in readers), default=inf)]
-            }
-            tied = [(inputs[0], record) for inputs, records in self._matches(topic, copies) for record in records]
-            relayed += [(source, copies[record]) for source, record in tied]
-            if not tied:
-                option = self._ties.service.written("--decode", "decode=")
-                why = f"the records of {topic} do not show which inputs they save; {option} can make their ids readable"
-                relayed += [(None, copy._replace(doubt=why)) for copy in copies.values()]
-        return relayed
+        return [pair for topic, doubt in self.relays.items() for pair in self._copies_in(topic, doubt)]
+
+    def _copies_in(self, topic: str, doubt: str) -> Iterator[tuple[TopicRecord | None, _Copy]]:
+        stored, logs = self._observation.stored_in(topic), self._observation.logs
+        if topic == self._ties.expectation.inputs:
+            stored = {record: output for record, output in stored.items() if output.batch}
+        readers = [group for group in self._history.reads.groups.values() if topic in group.committed_topics]
+        readers = [self.group] if self.group in readers else readers
+
+        def copy(record: TopicRecord, output: Output, why: str) -> _Copy:
+            commit_ns = max((self._commit_ns(reader, record) for reader in readers), default=inf)
+            # Without an acknowledgement, the service has relied on luck.
+            return _Copy(inf if _is_unconfirmed(output) else output.safe_ns, commit_ns, topic, why)
+
+        if matches := self._matches(topic, stored):
+            yield from ((inputs[0], copy(each, stored[each], doubt)) for inputs, records in matches for each in records)
+        else:
+            option = self._ties.service.written("--decode", "decode=")
+            why = f"the records of {topic} do not show which inputs they save; {option} can make their ids readable"
+            yield from ((None, copy(record, output, why)) for record, output in stored.items())
+        # Kafka Streams deletes the records that it has finished.
+        why = f"their copies in {topic} may have been deleted; accept at-risk if the service deletes finished records"
+        for batch in self._history.writes.batches:
+            is_in_relay = batch.partition.topic == topic and batch.is_delivered and batch.partition in logs
+            if is_in_relay and batch.offset < logs[batch.partition].start:
+                output = Output(batch.committed_ns or batch.acked_ns, batch)
+                yield from ((None, copy(record, output, why)) for record in batch.named_records())
 
     def _matches(self, topic: str, records: Collection[TopicRecord]) -> list[Match]:
         """Return the records of a relay that name one input, as they are or else by the user's ids and decoder."""

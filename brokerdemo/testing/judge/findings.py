@@ -338,12 +338,12 @@ class Findings:
             if not self.service.feed:  # the lost inputs of our own feed have a line of their own, with their contents
                 verb = "committed" if any(fate.committed_ns for fate in comparison.gone) else "left out"
                 lines += finding(sorted(fate.record for fate in comparison.gone), f"{verb} with no output in {topic}")
-            for relay, records in _by_relay(comparison.gone).items():
+            for relay, inputs in _by_relay(comparison.gone).items():
                 if relay:
-                    lines += finding(records, f"saved in {relay}, and committed there with no output")
-            for relay, records in _by_relay(fate for fate in comparison.at_risk if fate.trace.is_certain).items():
+                    lines += finding(inputs, f"saved in {relay}, and committed there with no output")
+            for relay, inputs in _by_relay(fate for fate in comparison.at_risk if fate.trace.is_certain).items():
                 where = f" in {relay}" if relay else ""
-                lines += finding(records, f"committed{where} before the copy in {topic} was acknowledged")
+                lines += finding(inputs, f"committed{where} before the copy in {topic} was acknowledged")
             unsure = sorted(fate.record for fate in comparison.at_risk if not fate.trace.is_certain)
             lines += finding(unsure, f"committed while {topic} had too few outputs, of which some were missing or late")
         return lines

@@ -43,7 +43,12 @@ def test_accepted(brokers):
     crashed(brokers, accept="crashed")
 
 def test_accepted_by_a_watch(brokers):
+    from confluent_kafka import Producer
+
     with brokers.watch(accept="crashed"):
+        producer = Producer({"bootstrap.servers": brokers.bootstrap})
+        producer.produce(brokers.topic("orders", partitions=1), b"1")
+        producer.flush()
         crashed(brokers)
 
 def test_caused(brokers):

@@ -1,8 +1,6 @@
 """Notices the rejection of a test's service, whose cluster also has the clients of the test itself."""
 
 import os
-import socket
-import stat
 from collections import deque
 from contextlib import suppress
 
@@ -36,7 +34,7 @@ class ServiceRejections:
     async def error(self, *, has_ended: bool) -> ClusterError | None:
         """Return the error if the brokers have rejected the program."""
         if entries := [entry for entry in self._tail.read() if not is_internal_client(entry.client_id)]:
-            own = own_addresses()
+            own = addresses_of(os.getpid())
             self._requests += [entry for entry in entries if entry.client not in own]
         try:
             await self._watch.check(self._requests, self._program.excerpt, has_ended=has_ended)
@@ -46,21 +44,11 @@ class ServiceRejections:
 
     def _sockets(self) -> set[str]:
         """Return the `host:port` of each connection of the program."""
-        addresses: set[str] = set()
-        for pid in group_members(self._program.pid):
-            with suppress(psutil.Error):  # it has just exited
-                addresses |= {f"{one.laddr.ip}:{one.laddr.port}" for one in psutil.Process(pid).net_connections("tcp")}
-        return addresses
+        return {address for pid in group_members(self._program.pid) for address in addresses_of(pid)}
 
 
-def own_addresses() -> set[str]:
-    """Return the `host:port` of each socket of this process, as a broker sees it."""
-    addresses = set()
-    for descriptor in map(int, os.listdir("/dev/fd")):
-        with suppress(OSError):
-            if not stat.S_ISSOCK(os.fstat(descriptor).st_mode):
-                continue
-            with socket.socket(fileno=os.dup(descriptor)) as copy:
-                if isinstance(address := copy.getsockname(), tuple):
-                    addresses.add(f"{address[0]}:{address[1]}")
-    return addresses
+def addresses_of(pid: int) -> set[str]:
+    """Return the `host:port` of each socket of a process, as a broker sees it."""
+    with suppress(psutil.Error):  # it has just exited
+        return {f"{one.laddr.ip}:{one.laddr.port}" for one in psutil.Process(pid).net_connections("tcp")}
+    return set()
