@@ -479,6 +479,7 @@ class CountingDriver:
         return replace(
             await self._deployment.logs.observe(until_ns, lambda _: may_retry),
             inputs_ns=inputs_ns,
+            accepted_ns=dict(self._traffic.accepted_ns),
             outputs_ns=outputs_ns,
             stages=self.ledger.stages,
             has_rejected_input=self._feeder.rejected > 0,

@@ -190,7 +190,7 @@ class Deployment:
     def _note_accepted(self, index: int, began_ns: int) -> None:
         if not self.options.counted_topic:  # a topic's records count when they can be read
             record = TopicRecord(DELIVERED, -1, index, *self.options.service.feed.record(index))
-            self.traffic.inputs_ns[record] = began_ns
+            self.traffic.inputs_ns[record], self.traffic.accepted_ns[record] = began_ns, time.monotonic_ns()
 
     # --- waiting
 

@@ -221,10 +221,13 @@ class Outcome:
         if self.not_judged:
             return self.not_judged
         why = findings.doubt(is_checked=self.is_checked) or ("" if self.is_final else "the run has ended too early")
-        lacking = sorted({fate.record for fate in findings.having(Kind.UNKNOWN) if fate.trace.lacks_output})
+        unknown = [fate for fate in self.fates if fate.kind is Kind.UNKNOWN and fate.trace.lacks_output]
+        lacking = sorted({fate.record for fate in unknown})
         if why and lacking:
             is_exact = all(comparison.sight.names_inputs for comparison in findings.comparisons)
             names = f" ({self._named(lacking)})" if is_exact else ""
+            if relay := unknown[0].trace.hold.released_in:
+                names += f" after their commit in {relay}"
             return f"{plural(len(lacking), 'input')} had no output of their own{names}, but {why}"
         is_silent = self.counted and not any(fate.trace.outputs for fate in self.fates)
         return why or ("none of the inputs of this fault has an output" if is_silent else "")

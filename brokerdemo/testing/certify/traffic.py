@@ -32,6 +32,8 @@ class Traffic:
     def __init__(self, options: CertifyOptions, bootstrap: Sequence[Address], login: Login, admin: AdminClient) -> None:
         self.inputs_ns: dict[TopicRecord, int] = {}
         """The inputs that are counted, which are those of the first topic."""
+        self.accepted_ns: dict[TopicRecord, int] = {}
+        """When the user's feed has returned, for each input that is in no topic."""
         self.outputs_ns: dict[TopicRecord, int] = {}
         self.timestamps_ms: dict[TopicRecord, int] = {}
         """The timestamp of each record in all input topics."""

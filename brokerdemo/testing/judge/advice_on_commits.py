@@ -115,6 +115,9 @@ def on_late_outputs(comparison: Comparison, history: ProgramHistory) -> Advice |
 def _on_commits_of(violations: list[Fate], comparison: Comparison, history: ProgramHistory) -> Advice | None:
     """Name the occasion that all early commits share, or else quote one commit that came before its output."""
     group = comparison.group
+    if violations and (relay := violations[0].trace.hold.released_in):
+        why = f"the copy of {violations[0].record} in {relay} was committed before its output was acknowledged"
+        return Advice("", f"{why}: commit an offset only after the producer has reported its output as delivered")
     if group is None or not _begin_with_a_commit(violations):
         return None
     times_ns = comparison.commits_ns
@@ -183,8 +186,7 @@ def _on_output_in_flight(comparison: Comparison, history: ProgramHistory) -> Adv
 
 def _on_early_commit(violation: Fate, output: SentBatch, group: Group) -> Advice:
     """Return the fix for an input that was committed too early. It depends on how the group commits."""
-    relay, committed_ns = violation.trace.hold.released_in, violation.committed_ns
-    record = f"the copy of {violation.record} in {relay}" if relay else violation.record
+    record, committed_ns = violation.record, violation.committed_ns
     if output.fields.transactional and not group.producer_ids:
         why = f"{record} was committed outside the transaction of its output, and before it"
         return Advice("", f"{why}: send the offsets to the transaction")

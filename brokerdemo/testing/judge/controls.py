@@ -204,7 +204,8 @@ class Weighing:
         if lost & self._in_baseline:
             raise _Useless("the run had omitted some of its outputs even before the first fault")
         accounts = self._excusing(lambda record: None if record in lost else self._omission)
-        omitted = sum(self._first.stage_of(record) > BASELINE for record in in_control & unanswered)
+        faults = {index for index, stage in enumerate(self._stages) if stage.fault}
+        omitted = sum(self._first.stage_of(record) in faults for record in in_control & unanswered)
         shown = f"{plural(omitted, 'of these inputs has', 'of these inputs have')} no output either"
         text = f"on a healthy cluster, {shown if omitted else 'every input has its output'}"
         if self._is_steady or lost:  # a lost input changes the results of the later ones

@@ -103,6 +103,8 @@ class Custody:
             is_given_up = committed_ns < inf or self._has_moved_past(record)
             return Hold(committed_ns, committed_ns, committed_ns, is_given_up=is_given_up)
         own = sorted(self._copies.get(record, ()))
+        if own and record in self._observation.accepted_ns:  # until then, the caller of the feed would try again
+            committed_ns = max(own[0].safe_ns, self._observation.accepted_ns[record])
         possible = own
         for _ in self._untied if committed_ns < inf else ():  # each of these relays may be one step of the input's way
             latest_ns, _ = _release(committed_ns, possible)
@@ -126,6 +128,10 @@ class Custody:
             before = bisect_right(copies, until_ns, key=lambda copy: copy.safe_ns)
             if before and copies[before - 1].safe_ns > self._ties.inputs_ns[record]:
                 yield copies[before - 1]
+
+    @property
+    def has_copies(self) -> bool:
+        return bool(self._copies)
 
     @property
     def has_doubtful_copies(self) -> bool:

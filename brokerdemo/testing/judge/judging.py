@@ -135,7 +135,7 @@ class _Followed:
     def _shows_early_commits(self) -> bool:
         """Return whether the requests show the commits of the inputs, and each can be paired with an output."""
         ties, history = self.ties, self._observation.history
-        if ties.expectation.inputs not in history.reads.topics:
+        if ties.expectation.inputs not in history.reads.topics and not self.custody.has_copies:
             return self._observation.outputs_ns is None and self._observation.references is None
         if ties.is_exact:
             return True

@@ -67,6 +67,8 @@ class Observation:
     """True if the service has ended or claimed to be done, so that it holds nothing in its memory any more."""
     inputs_ns: Mapping[TopicRecord, int] | None = None
     """The inputs that we have fed, each with its time. By default, they are the records of the input topics."""
+    accepted_ns: Mapping[TopicRecord, int] = frozendict()
+    """When the service has accepted each input that a feed has delivered to it without a topic."""
     outputs_ns: Mapping[TopicRecord, int] | None = None
     """The outputs that our own consumer has read, each with its time. By default, they are taken from `logs`."""
     stages: Sequence[Stage] = ()

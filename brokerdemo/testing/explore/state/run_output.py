@@ -57,6 +57,11 @@ class RunOutput:
             until_ns=now_ns,
             is_finished=is_finished,
             references=references,
+            accepted_ns={
+                record: t_ns
+                for index, record in enumerate(self._input.records)
+                if record.partition < 0 and (t_ns := self._input.confirmed_ns(index))
+            },
             offered_twice=[self._input.records[index] for index in self._input.offers.repeated],
             odd_input=point.action if point and point.request == INPUT else None,
         )

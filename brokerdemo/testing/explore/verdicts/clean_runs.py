@@ -209,7 +209,7 @@ class CleanRuns:
         """
         for run in self._runs:
             self.compare(run)
-        comparisons = [each for run in self._runs for each in self.commit_comparisons(run) if each.group]
+        comparisons = [each for run in self._runs for each in self.commit_comparisons(run) if each.group or each.relays]
         is_in_doubt = any(fate.may_be is Fate.AT_RISK for each in comparisons for fate in each.fates)
         if not comparisons or is_in_doubt or self.plan.other_inputs:
             return None

@@ -295,6 +295,26 @@ class CarelessApi(Api):
     refusal = ""
 
 
+class OutboxApi(Retries):
+    def __init__(self, *arguments):
+        super().__init__(*arguments)
+        self.queue, self.done = [], 0
+
+    async def work(self):
+        await self.retry()
+
+    async def accept(self, order):
+        self.enqueue([order])
+        return ""
+
+
+class OutboxApiThatCommitsFirst(OutboxApi):
+    def bill(self, orders):
+        offsets = [{"topic": "retries", "partition": 0, "error": 0, "offset": self.done + len(orders)}]
+        self.cluster.ask("OffsetCommit", group="billing", committed=offsets)
+        super().bill(orders)
+
+
 class ClosedApi(Idle):
     async def accept(self, order):
         return "connection refused"
@@ -365,6 +385,8 @@ def test_the_verdict_of_a_count(cluster, service, arguments, code, text):
         (Sink, "--reads orders", NOT_JUDGED, "cannot be seen without --writes or --check"),
         (Api, "--feed-command true --writes invoices", PASSED, "passed; it rejected 2 inputs"),
         (CarelessApi, "--feed-command true --writes invoices", FAILED, "accept an input only when its record is"),
+        (OutboxApi, "--feed-command true --writes invoices", PASSED, "verdict  passed\n"),
+        (OutboxApiThatCommitsFirst, "--feed-command true --writes invoices", FAILED, "committed in retries before"),
         (ClosedApi, "--feed-command true --writes invoices", NOT_JUDGED, "the feed: connection refused"),
     ],
 )
