@@ -26,7 +26,7 @@ lazy from brokerdemo.testing.explore.reports.description import Description
 lazy from brokerdemo.testing.explore.scheduling.progress import ProgressEstimator
 lazy from brokerdemo.testing.explore.verdicts.outcomes import Outcome
 lazy from brokerdemo.testing.harness.clients.watch import parse_expect
-lazy from brokerdemo.testing.harness.programs.run_variables import PORT_VARIABLE, RUN_VARIABLE
+lazy from brokerdemo.testing.harness.programs.run_variables import PORT_VARIABLE
 
 BAR_WIDTH = 24
 _STARTING = "running the program without a fault ..."
@@ -139,7 +139,11 @@ def explore(
 
     Two things do run in your project, and can change it: a command that begins with `cd`, as in `cd . && make reset`,
     and a script that changes to its own directory. A script such as `./setup.sh` is not copied, so its own directory is
-    your project.
+    your project. It is an error if such a command names a file that the setup or the feed command writes in the run.
+
+    If the clean runs keep the same file open for writing outside their working directories, one more comes after them.
+    If their outputs differ in more than times and random ids, the file may hold state, and the program is not judged
+    without `--accept shared-state`.
 
     ### Options of explore
 
@@ -177,7 +181,8 @@ def explore(
         --check: If the check also passes without the program, the program is not judged. The check gets
             `$BROKERDEMO_FED`, `$BROKERDEMO_INPUTS` and `$BROKERDEMO_OUTPUTS`, as that of `certify` does.
         --accept: It is repeatable. A finding is tolerated at every point. A point, in which `*` is a wildcard, is
-            tolerated with whatever fails there, and at any request number.
+            tolerated with whatever fails there, and at any request number. It is an error if the program has no such
+            point. `shared-state` is described above.
         --destination: There is at most one. If none of its faults is reached, the program is not judged. Error replies
             of the server, and outages of more than 4 s, are not tried. A server that never replies, such as syslog, has
             only the request `#1`. A client that follows redirects, as with Redis Cluster, bypasses the proxy.
@@ -242,9 +247,9 @@ def _with_expectations(reads: list[str], writes: list[str], expect: list[str]) -
 def _warn_about_variables(exploration: Exploration) -> None:
     if os.environ.get("ZOOKEEPER_CONNECT"):
         screen.warn("$ZOOKEEPER_CONNECT is set, but the program gets a temporary server with an empty tree instead")
-    for name in (RUN_VARIABLE, PORT_VARIABLE):
-        if name in os.environ and exploration.subject.needs_isolation:
-            screen.warn(f"${name} is set, so every run gets that value instead of its own")
+    # This is a program with a fixed port, for which the controls find that the runs must take turns.
+    if PORT_VARIABLE in os.environ and exploration.subject.needs_isolation:
+        screen.warn(f"${PORT_VARIABLE} is set, so every run gets that value instead of its own")
 
 
 def _show_rewritten_commands(exploration: Exploration) -> None:
@@ -261,8 +266,6 @@ def _show_rewritten_commands(exploration: Exploration) -> None:
         screen.say(
             "if the setup writes a file that the program or the check names, they get that file, not the original"
         )
-    for name in files.split_names():
-        screen.warn(f"{name} means two files: a command that begins with `cd` gets the original, and the others do not")
 
 
 def _list(exploration: Exploration, *, as_json: bool) -> None:

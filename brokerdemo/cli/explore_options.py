@@ -33,7 +33,9 @@ from brokerdemo.testing.explore.running.service_input import ServiceInput
 from brokerdemo.testing.explore.verdicts.clean_runs import CleanRuns
 from brokerdemo.testing.explore.verdicts.outcomes import split_accepted
 from brokerdemo.testing.harness.control.cluster_spec import ClusterSpec
+from brokerdemo.testing.harness.programs.run_variables import refuse_fixed_name
 from brokerdemo.testing.harness.programs.service_spec import ServiceSpec
+from brokerdemo.testing.judge.verdict import SHARED_STATE
 
 BROKERS = 3
 SESSION_TIMEOUT_MS = 10_000
@@ -77,17 +79,18 @@ class Options(ExploreFlags):
 
 def new_exploration(options: Options, origin: Path | None = None) -> Exploration:
     """Return an exploration that has not begun. Relative paths refer to `origin`. Raises ClusterError (usage)."""
+    refuse_fixed_name()
     cluster = _cluster(options)
     subject = _subject(options, origin, has_slow_failovers=cluster.fails_over_slowly)
     points = list(dict.fromkeys(map(_point, options.at)))
     _check_points(points, options, subject.plan)
-    accepted, patterns = split_accepted(options.accept)
+    accepted, patterns = split_accepted(options.accept, "explore")
     cores = os.process_cpu_count() or 1
     jobs_max = min(JOBS_MAX, JOBS_PER_CORE * cores)
     takes_turns = subject.check and not subject.needs_isolation
     return Exploration(
         subject=subject,
-        clean=CleanRuns(subject.plan, subject.service.id_field or None),
+        clean=CleanRuns(subject.plan, subject.service.id_field or None, may_share_state=SHARED_STATE in accepted),
         cluster=cluster,
         directory=state_dir.home() / "runs" / f"explore-{datetime.now():%Y%m%d-%H%M%S}-{os.getpid()}",
         points=points,
@@ -95,7 +98,7 @@ def new_exploration(options: Options, origin: Path | None = None) -> Exploration
         needs_crash=not points,
         needs_destination=bool(options.destination) and not points,
         accept=tuple(map(_pattern, patterns)),
-        accepted=accepted,
+        accepted=accepted - {SHARED_STATE},
         strict=options.strict,
         jobs=opt.whole_if_given(options.jobs, "--jobs", 1) or (1 if takes_turns else jobs_max),
         zookeeper_jobs=1 if options.jobs or re.search(r"\bcd ", options.command) else jobs_max,

@@ -33,6 +33,7 @@ lazy from brokerdemo.testing.harness.control.cluster_spec import ClusterSpec, op
 lazy from brokerdemo.testing.harness.fixtures.shell_fixture import ShellFixture
 lazy from brokerdemo.testing.harness.zookeeper import members
 lazy from brokerdemo.testing.harness.zookeeper.fixture import zookeeper_server
+lazy from brokerdemo.testing.judge.verdict import parse_accepted
 lazy from coordination.tools.process_group import run_group
 
 OWN_COMMANDS = ("brokerdemo", "coordination")
@@ -66,6 +67,10 @@ def run(
         str,
         typer.Option("--report", metavar="DIR", description="Directory for the brokers' report if the command fails."),
     ] = "brokers-report",
+    accept: Annotated[
+        list[str] | None,
+        typer.Option("--accept", metavar="NAME", description="Tolerate rejected, as of a share consumer."),
+    ] = None,
     yes: opt.ManyBrokers = False,
     **given: str | bool | list[str] | None,
 ) -> None:
@@ -73,13 +78,14 @@ def run(
 
     Starts a cluster, runs the command, removes the cluster, and exits with the command's exit code. The command finds
     the cluster through the environment variables KAFKA_BOOTSTRAP_SERVERS, ZOOKEEPER_CONNECT and BROKERDEMO_CLUSTER.
+    If the command passes although the brokers have rejected a share consumer, the exit code is 10.
 
     The cluster options are the same as for `up`, but by default the cluster gets a unique name, free ports and no load.
 
     With -n 0, only the coordination service starts. It then takes --coordination and --observers, or for a single
     server --base-port as its own port.
     """
-    settings = _settings(given)
+    settings, accepted = _settings(given), parse_accepted(accept or (), "run")
     if settings["brokers"].value == "0" and not settings["broker-ids"].value:
         raise typer.Exit(_run_without_brokers(command, settings))
     options = _options(settings)
@@ -100,11 +106,19 @@ def run(
             else:
                 for line in ("", f"{command[0]} ended with exit code {code}.", "", *text.splitlines()):
                     screen.say(line)
-        else:
-            with suppress(ClusterError, OSError):  # the command may have stopped the cluster
-                for warning in fixture.warnings():
-                    screen.warn(warning)
+        elif code == 0 and "rejected" not in accepted:
+            _fail_if_rejected(fixture)
     raise typer.Exit(code)
+
+
+def _fail_if_rejected(fixture: ShellFixture) -> None:
+    """Raise ClusterError if a client of a command that has passed could not do its work."""
+    rejections = []
+    with suppress(ClusterError, OSError):  # the command may have stopped the cluster
+        rejections = fixture.rejections()
+    if rejections:
+        what, do = "the command has passed, but the brokers have rejected a client", "--accept rejected, if intended"
+        raise ClusterError(Code.THRESHOLD, what, "\n".join(rejections), do)
 
 
 def _run_without_brokers(command: list[str], settings: Mapping[str, Setting]) -> int:

@@ -26,6 +26,7 @@ from brokerdemo.testing.explore.scheduling.progress import ProgressEstimator
 from brokerdemo.testing.explore.verdicts.outcomes import Outcome, Results, split_accepted
 from brokerdemo.testing.harness.clients.watch import NotPassed
 from brokerdemo.testing.harness.fixtures.synchronous_cluster import Brokers
+from brokerdemo.testing.harness.programs.run_variables import refuse_fixed_name
 from brokerdemo.testing.judge.history import ProgramHistory
 from brokerdemo.testing.judge.known_bugs import known_bug
 from brokerdemo.testing.judge.result import Result, opening_line
@@ -127,9 +128,17 @@ def _explore(item: pytest.Item, marker: pytest.Mark | None) -> list[pytest.TestR
     if clean.destination and not clean.destination.observations.probe_requests:
         mistake = "@pytest.mark.explore: nothing was sent to $BROKERDEMO_DESTINATION in the body of this test"
     is_chosen = bool(points)
-    points = points or default_points(clean.history, clean.destination, has_service=clean.has_service)
+    derived = default_points(clean.history, clean.destination, has_service=clean.has_service)
+    points = points or derived
+    is_client_absent = bool(options.client) and not clean.history.requests
+    # The marker of a module or a class may accept a point that only some of its tests have.
+    if marker in item.own_markers and points and not is_client_absent:
+        try:
+            Results[Run](points=points, derived=derived, accept=patterns).check_patterns()
+        except ClusterError as error:
+            mistake = mistake or f"@pytest.mark.explore: {error}"
     call = clean.reports[1]
-    if mistake or (marker and not points):
+    if mistake or is_client_absent or (marker and not points):
         whose = f"no client with the id {options.client!r}" if options.client else "no client"
         call.outcome, call.longrepr = "failed", mistake or f"nothing to explore: {whose} sent a request in this test"
     elif points:
@@ -155,6 +164,7 @@ def _options(item: pytest.Item, marker: pytest.Mark | None) -> tuple[Options, li
     """Return the arguments of the marker, and the points that are named. Raises an error for a wrong one."""
     options = Options.parse(*marker.args, **marker.kwargs) if marker else Options()
     split_accepted(_texts(options.accept))
+    refuse_fixed_name()
     if options.destination:
         parse_destination(options.destination)
     texts = item.config.getoption("--brokers-explore-at") or _texts(options.at)

@@ -15,11 +15,11 @@ from typing import Any
 
 import pytest
 
-from brokerdemo.pytest_plugin import on_demand, summary
+from brokerdemo.pytest_plugin import on_demand
 from brokerdemo.pytest_plugin.requested_by_name import has_cluster
 from brokerdemo.pytest_plugin.session import RUN
 
-pytest_plugins = ["brokerdemo.pytest_plugin.service_hooks"]
+_CLUSTERS = ("brokers", "session_brokers")
 _MARKER = (
     "explore(client='', at=(), accept=(), first=False, strict=False, setup='', destination='', proxy_host=..., "
     "**service): rerun the test once for each fault that can be injected into the Kafka requests it sends; "
@@ -52,10 +52,10 @@ def pytest_runtest_protocol(item: pytest.Item, nextitem: pytest.Item | None) -> 
         return True
     option, marker = item.config.getoption, item.get_closest_marker("explore")
     is_asked = marker is not None or option("--brokers-explore") or option("--brokers-explore-at")
-    if not is_asked or not has_cluster(item, "brokers", "session_brokers") or option("--setup-only", False):
+    if not is_asked or not has_cluster(item, *_CLUSTERS) or option("--setup-only", False):
         return None
     if option("--brokers-bootstrap"):
-        summary.warn_now(item.config, "an external cluster cannot be explored; each test runs once, without faults")
+        item.add_marker(pytest.mark.skip(reason="an external cluster cannot be explored"))
         return None
     on_demand.exploration.explore(item, nextitem)
     return True
@@ -65,6 +65,8 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
     """Prepare a run. Pytest calls this after it has evaluated the skip markers, and before it sets up fixtures."""
     if (run := item.stash.get(RUN, None)) is not None:
         run.set_up()
+    elif any(marker.name == "explore" for marker in item.own_markers) and not has_cluster(item, *_CLUSTERS):
+        pytest.fail("@pytest.mark.explore: the test needs the fixture brokers or session_brokers", pytrace=False)
 
 
 @pytest.hookimpl(trylast=True)

@@ -24,7 +24,8 @@ UNSUPPORTED = _why_unsupported()
 if UNSUPPORTED:
     pytest_plugins = ["brokerdemo.pytest_plugin.unsupported"]
 else:
-    pytest_plugins = [f"brokerdemo.pytest_plugin.{name}" for name in ("summary", "hooks", "fixtures", "explore_marker")]
+    _MODULES = ("summary", "hooks", "fixtures", "explore_marker", "service_hooks")
+    pytest_plugins = [f"brokerdemo.pytest_plugin.{name}" for name in _MODULES]
 
 _MARKER = (
     "brokers(n=5, topics={'demo': (6, 3)}, coordination=1, settings={}, isolate=True, ...): configure the `brokers` "

@@ -92,14 +92,15 @@ class DrillAdmin(KafkaAdmin):
         return own, [{"name": key, "value": value, "default": "", "source": source, "does": ""}]
 
     async def _change(self, scope: Scope, changes: Mapping[str, str | None]) -> tuple[dict[int, float], str]:
-        cluster, warning = self.cluster, ""
+        cluster, warnings = self.cluster, []
         if only_ours := await cluster.resources.apply_settings(scope, dict(changes)):
-            warning = f"this cluster has no such setting: {some(only_ours)} (not applied)"
-            cluster.warnings.add(warning)
+            warnings.append(f"this cluster has no such setting: {some(only_ours)} (not applied)")
         is_confined = cluster.options.shared and scope == "cluster" and changes.keys() - only_ours
         if is_confined and (others := cluster.resources.borrowed_topics()):
-            cluster.warnings.add(f"the cluster is shared, so the run's settings do not apply to {some(others)}")
-        return {}, warning
+            warnings.append(f"the cluster is shared, so the run's settings do not apply to {some(others)}")
+        for warning in warnings:
+            cluster.warnings.add(warning)
+        return {}, "\n".join(warnings)
 
 
 class ExternalRequests(DrillAdmin, EventRequests, AnySupervisor):

@@ -54,7 +54,7 @@ from brokerdemo.testing.explore.zookeeper.causes import classic_cause, may_be_ha
 from brokerdemo.testing.explore.zookeeper.points import zookeeper_points
 from brokerdemo.testing.harness.control.cluster_spec import ClusterSpec
 from brokerdemo.testing.judge.known_bugs import known_bug
-from brokerdemo.testing.judge.verdict import Evidence
+from brokerdemo.testing.judge.verdict import SHARED_STATE, Evidence
 
 IDLE_CORE_S = 0.25
 """How often to look for an idle core. A cluster takes about that long to start."""
@@ -99,7 +99,28 @@ class Exploration(Results[Description]):
 
     @property
     def doubt_before_points(self) -> str:
-        return self.clean.doubt if self.clean.runs else ""
+        if not self.clean.runs:
+            return ""
+        is_unconfirmed = len(failures := self.clean.zookeeper.failures_with_second_ahead) == 1
+        if is_unconfirmed and failures[0] not in self.accepted:
+            return "a run without a fault failed when instance 2 got ahead, but not reproducibly"
+        return self.clean.doubt
+
+    @property
+    def overall(self) -> Evidence:
+        zookeeper = self.clean.zookeeper
+        symptoms = zookeeper.failures_with_second_ahead if zookeeper.needs_first_ahead else []
+        return replace(
+            super().overall,
+            has_crashed="crashed" in symptoms,
+            is_finished="stuck" not in symptoms,
+            check_failed="check" in symptoms,
+        )
+
+    @property
+    def accepted_findings(self) -> tuple[str, ...]:
+        shares_state = self.clean.may_share_state and self.clean.leak
+        return (*super().accepted_findings, *([SHARED_STATE] if shares_state else []))
 
 
 type Notify = Callable[[Outcome[Description] | None], None]
@@ -172,6 +193,8 @@ class _Explorer:
         pool.uses_kafka = self._clean.uses_kafka
         pool.uses_zookeeper = self._clean.zookeeper.tree is not None
         exploration.derived = self._points(clean_run)
+        if not exploration.outcomes:  # `--resume` cannot change the patterns
+            exploration.check_patterns()
         exploration.early_commits = self._clean.early_commits()
         if exploration.only_lists:
             if not exploration.points:

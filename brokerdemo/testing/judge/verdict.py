@@ -43,12 +43,16 @@ ACCEPTABLE: Final = ("lost", "at-risk", "crashed", "stuck")
 """The findings that a user can accept by name. The other failures break a promise that the user has made."""
 assert {rule.verdict for rule in RULES if rule.symptom in ACCEPTABLE} == {Verdict.FAILED}
 
+SHARED_STATE: Final = "shared-state"
+
 VOCABULARY: Final = frozendict(
     service=ACCEPTABLE,
+    explore=(*ACCEPTABLE, SHARED_STATE),
+    run=("rejected",),
     test=("rejected", "no-effect", "outside-chroot"),
     scenario=("lost", "stuck", "outage", "rejected", "no-effect", "untimed", "low-load"),
 )
-"""The names that can be accepted for a service under test, in the marker `brokers`, and in a scenario."""
+"""The names to accept for a service under test, in `explore` and `run`, in the marker `brokers`, and in a scenario."""
 
 
 def parse_accepted(texts: str | Iterable[str], of: str = "service") -> frozenset[str]:

@@ -243,9 +243,17 @@ os._exit(int(sys.argv[1]))
 
 
 @pytest.mark.processes
-@pytest.mark.parametrize("code", [0, pytest.param(1, marks=pytest.mark.long)])
-def test_run_reports_a_share_consumer_that_has_ignored_its_error(code: int) -> None:
-    command = [*RUN, "-n", "1", "--", sys.executable, "-c", SHARE_CONSUMER, str(code)]
+@pytest.mark.parametrize(
+    ("code", "options", "expected"),
+    [
+        (0, [], 10),
+        pytest.param(1, [], 1, marks=pytest.mark.long),
+        pytest.param(0, ["--accept", "rejected"], 0, marks=pytest.mark.long),
+    ],
+)
+def test_run_fails_a_share_consumer_that_has_ignored_its_error(code: int, options: list[str], expected: int) -> None:
+    command = [*RUN, "-n", "1", *options, "--", sys.executable, "-c", SHARE_CONSUMER, str(code)]
     done = subprocess.run(command, capture_output=True, text=True, timeout=100)
-    assert done.returncode == code
-    assert (done.stdout + done.stderr).count("share group workers, but share groups are not supported") == 1
+    assert done.returncode == expected
+    text = " ".join((done.stdout + done.stderr).split())
+    assert text.count("share group workers, but share groups are not supported") == (1 if expected else 0)

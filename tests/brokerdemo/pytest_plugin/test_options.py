@@ -2,6 +2,7 @@
 
 import json
 import re
+import socket
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
@@ -250,6 +251,13 @@ def test_the_zookeeper_option_selects_the_server_of_the_fixture(project: Path) -
     assert (code, "1 passed, 1 skipped" in out) == (0, True), out
 
 
+def test_a_test_is_skipped_if_it_would_be_explored_on_an_external_cluster(project: Path) -> None:
+    (project / "test_shop.py").write_text("import pytest\n@pytest.mark.explore\ndef test_shop(brokers): pass")
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        code, out = run(project, *PLAIN, "-rs", f"--brokers-bootstrap=127.0.0.1:{silent.getsockname()[1]}")
+    assert (code, "1 skipped" in out, "an external cluster cannot be explored" in out) == (0, True, True), out
+
+
 EXPLORED = """
 import os
 import pytest
@@ -358,6 +366,14 @@ def test_no_service(brokers):
 @pytest.mark.explore(every="point")
 def test_wrong_argument(brokers):
     pass
+
+@pytest.mark.explore(at="Metadata#1:before:drop", accept="EndTxn:*")
+def test_no_such_point(brokers):
+    pass
+
+@pytest.mark.explore
+def test_no_cluster():
+    pass
 """
 
 
@@ -368,14 +384,17 @@ def test_the_arguments_of_the_explore_marker_take_effect_and_a_test_fails_withou
     (project / "test_evidence.py").write_text(WITHOUT_EVIDENCE)
     code, out = run(project, *PLAIN)
     assert code == 1, out
-    assert "5 failed, 4 passed" in out
+    assert "6 failed, 4 passed, 1 error" in out
     assert re.findall(r"^FAILED (\S+)", out, re.MULTILINE) == [
         "test_arguments.py::test_fails",
         "test_evidence.py::test_no_requests",
         "test_evidence.py::test_not_reached",
         "test_evidence.py::test_no_service",
         "test_evidence.py::test_wrong_argument",
+        "test_evidence.py::test_no_such_point",
     ]
     without_evidence = out[out.index("_ test_no_requests _") :]
     assert "nothing to explore" in without_evidence
+    assert "EndTxn:* is accepted, but the program has no such point" in without_evidence
+    assert "ERROR test_evidence.py::test_no_cluster" in out
     assert "not judged: " in without_evidence

@@ -159,7 +159,7 @@ def _on_causes(exploration: Exploration) -> list[str]:
 
 def _on_early_commits(exploration: Exploration) -> list[str]:
     """Explain the records at risk, if they fail the exploration although no crash has lost one."""
-    if not exploration.overall.failures or any(outcome.evidence.lost for outcome in exploration.failures):
+    if "at-risk" not in exploration.overall.failures or any(outcome.evidence.lost for outcome in exploration.failures):
         return []
     early = (f"at {outcome.point}" for outcome in exploration.outcomes if outcome.early_commits)
     where = "without any fault" if exploration.early_commits else next(early)
@@ -203,7 +203,13 @@ def _on_symptoms(exploration: Exploration) -> str:
     texts = [f"{text} at {plural(points[name], 'point')}" for name, text in _SYMPTOMS.items() if points[name]]
     if _on_early_commits(exploration):
         texts.append(_SYMPTOMS["at-risk"])
-    return ", ".join(texts)
+    return ", ".join(filter(None, [*texts, _on_second_ahead(exploration)]))
+
+
+def _on_second_ahead(exploration: Exploration) -> str:
+    """Return how the program fails if its instances run in another order, or an empty string."""
+    symptoms = [_SYMPTOMS[name] for name in exploration.overall.failures if name != "at-risk"]
+    return f"{' and '.join(symptoms)} without a fault when instance 2 got ahead" if symptoms else ""
 
 
 def _on_outages(exploration: Exploration) -> str:
@@ -250,11 +256,13 @@ def junit(exploration: Exploration, error: str = "") -> str:
         if exploration.is_failure(outcome):
             text = "\n".join([*outcome.run.details, "", *sequence_diagram.render(outcome.run.diagram)])
             case = case._replace(result="failure", message=outcome.run.symptoms, text=text)
-        elif outcome.status is not Status.SURVIVED:
+        elif outcome.status not in (Status.SURVIVED, Status.WARNING):
             case = case._replace(result="skipped", message=outcome.status.value)
         cases.append(case)
     if lines := _on_early_commits(exploration):
         cases.append(Case("at-risk", "failure", lines[0], "\n".join(lines)))
+    if text := _on_second_ahead(exploration):
+        cases.append(Case("instance 2 ahead", "failure", text, text))
     return junit_xml("brokerdemo.explore", cases, exploration.seconds, error or _doubt(exploration))
 
 

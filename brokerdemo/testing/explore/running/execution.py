@@ -552,7 +552,7 @@ class Execution:
     async def _stop(self, within_s: float) -> None:
         """Send SIGTERM to the instances, and kill them after `within_s`."""
         run = self._run
-        # A file outside the run's directory can carry state into the next run, which `CleanRuns.notes` warns of.
+        # A file outside the run's directory can carry state into the next run; see `CleanRuns.leak`.
         if run.point is None:
             run.outside_files = files_open_outside(self._first.pid, run.directory)
         self._note("the run is over, and its process group gets SIGTERM")

@@ -16,6 +16,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
+from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.testing.explore.running.project_files import absolute_path, with_absolute_paths, with_paths
 from brokerdemo.testing.explore.running.working_directory import FileVersion, file_versions
 from brokerdemo.testing.harness.programs.tree_size import is_cycle, smallest_within_limits
@@ -74,6 +75,8 @@ class RunFiles:
         self._of_helpers = [mention for mention in self._mentions(helpers) if not mention.is_code]
         # A path of a program that is not in the project stays relative, and so names a file in the working directory.
         self._of_programs = [mention for mention in self._mentions(programs) if os.path.exists(mention.path)]
+        self._split: dict[str, dict[str, FileVersion]] = {}
+        """The versions of the run's files when they were copied, for each of `_split_names`."""
         self.left_out: list[Path] = []
         self.shared = self._named_by_both()
         self.originals = self._files_to_copy()
@@ -193,14 +196,30 @@ class RunFiles:
 
         return with_paths(command, locate)
 
-    def split_names(self) -> list[str]:
-        """Return the names that mean the run's file in one command and the original in another, for a warning.
+    def _split_names(self) -> list[str]:
+        """Return the names that mean the run's file in one command and the original in another.
 
         Example: the setup `sqlite3 ./shop.db` gets a copy, but the program `cd . && ./app shop.db` opens the original.
         """
         names = {os.path.relpath(mention.path, self._origin) for mention in self._of_helpers}
         words = {os.path.normpath(word) for command in self._in_project for word in re.findall(r"[\w./-]+", command)}
         return sorted(names & words)
+
+    def _versions_in_run(self, name: str) -> dict[str, FileVersion]:
+        """Return the versions of the files that a helper can reach by a name, except Python's caches."""
+        versions: dict[str, FileVersion] = {}
+        for path in (self._copy_of(self._original(name)), self._working_directory / name):
+            versions |= file_versions(path)
+            if path.is_file():
+                versions[str(path)] = FileVersion(path.stat().st_mtime_ns, path.stat().st_size)
+        return {path: version for path, version in versions.items() if not _is_cache_or_directory(Path(path))}
+
+    def _refuse_split_writes(self) -> None:
+        """Raise ClusterError (usage) if a helper has changed a file of which another command gets the original."""
+        for name, versions in self._split.items():
+            if self._versions_in_run(name) != versions:
+                why = "the setup or the feed command has changed a copy, but a command with `cd` gets the original"
+                raise ClusterError(Code.USAGE, f"{name} means two files", why, "begin all of them with `cd`, or none")
 
     def _own_path(self, path: str) -> str:
         """Return the path that all commands get for a file of the run, or "" if the file is not one."""
@@ -229,6 +248,7 @@ class RunFiles:
             with suppress(FileNotFoundError):  # it has just been deleted, and the command may not need it
                 self._copy(neighbour, is_named=False)
         self._versions = self._current_versions()
+        self._split = {name: self._versions_in_run(name) for name in self._split_names()}
 
     def _neighbours(self) -> Iterator[Path]:
         """Yield the uncopied files and directories beside each original, and beside its parents in the project."""
@@ -279,6 +299,7 @@ class RunFiles:
         A symbolic link in the working directory leads to each shared copy, for commands that open it by a relative
         path of their own.
         """
+        self._refuse_split_writes()
         changed_copies = self._changed_copies()
         for original in {mention.path for mention in self._of_programs}:
             work_path = self._in_working_directory(original)
@@ -288,14 +309,14 @@ class RunFiles:
                 self._written_by_setup.add(original)  # for example, with `> $name.cfg`
         for copy, work_path in self._links():
             _replace_with_link(work_path, copy)
+        self._split = {name: self._versions_in_run(name) for name in self._split}  # a link may have been added
         self.move_changes()
 
     def _changed_copies(self) -> list[Path]:
         """Return the files among the copies that have been created, written or deleted, except Python's caches."""
         before, now = self._versions, self._current_versions()
         changed = (Path(name) for name in before.keys() | now.keys() if before.get(name) != now.get(name))
-        # A mere import writes `__pycache__`, and thereby also changes the modification time of the directory above it.
-        return [path for path in changed if "__pycache__" not in (path.name, path.parent.name) and not path.is_dir()]
+        return [path for path in changed if not _is_cache_or_directory(path)]
 
     def _links(self) -> Iterator[tuple[Path, Path]]:
         """Yield each shared copy that is not part of another one, with its path in the working directory."""
@@ -308,6 +329,7 @@ class RunFiles:
 
         A symbolic link replaces each moved file, so that the next call of a feed command writes to the same file.
         """
+        self._refuse_split_writes()
         for name, version in self._current_versions().items():
             copy = Path(name)
             relative = copy.relative_to(self._copy_of(self._origin))
@@ -335,6 +357,11 @@ class RunFiles:
                 work_path.unlink()
                 copy.replace(work_path)
         shutil.rmtree(self._root, ignore_errors=True)
+
+
+def _is_cache_or_directory(path: Path) -> bool:
+    # A mere import writes `__pycache__`, and thereby also changes the modification time of the directory above it.
+    return "__pycache__" in (path.name, path.parent.name) or path.is_dir()
 
 
 def _runs_in_project(command: str) -> bool:

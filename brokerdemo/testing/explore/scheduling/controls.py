@@ -12,6 +12,8 @@ Each observation below has two possible explanations, and its control tells them
   clean runs.
 * The runs have a setup or a feed command. Each run may have its own state, or they may share a database table. The
   control overlaps two clean runs with a check that has no program.
+* The runs write the same file outside their directories. It may be a log, or state that the next run reads. The control
+  is a clean run that comes after the others.
 * The check fails without a fault. The program may be wrong, or its run may have ended too soon. The control is a clean
   run with a long wait.
 * The program fails without a fault. It may be broken, or it may be disturbed by a parallel run or by our
@@ -88,6 +90,8 @@ class Controls:
             clean.forget_runs()
             runs = await self._two_clean_runs()
             self._add(runs)
+        if clean.shared_files:
+            self._add([await self._clean_run(self._pool.runners[0], 0)])
         clean.check_description()
         if clean.plan.has_check:
             control = clean.new_run(None, 0)
@@ -137,7 +141,7 @@ class Controls:
         if any(run.crashes for run in parallel.values()):
             parallel.clear()
             clean.runs_in_parallel = False
-            clean.zookeeper.needs_first_ahead = False  # the crash may have been blamed on the order of the instances
+            clean.zookeeper.failures_with_second_ahead.clear()  # the other run may have caused these too
         runs: list[Run] = []
         for sample in range(2):
             run = parallel.get(sample)

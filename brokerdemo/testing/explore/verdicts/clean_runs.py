@@ -32,6 +32,7 @@ from brokerdemo.testing.judge.fates import Kind as Fate
 from brokerdemo.testing.judge.findings import Comparison
 from brokerdemo.testing.judge.matching import ID_TAG, TopicRecord, UnknownFieldError
 from brokerdemo.testing.judge.reference import BY_CHECK, Reference
+from brokerdemo.testing.judge.verdict import SHARED_STATE
 
 PROBE_SAMPLE = 1
 """The number of the clean run that shows which requests to the destination one record causes."""
@@ -48,6 +49,8 @@ class CleanRuns:
     plan: Plan
     id_field: str | None = None
     """The JSON field of `--id-field`, by which outputs are matched with their inputs."""
+    may_share_state: bool = False
+    """True if the user has accepted a `leak`."""
     baseline: Baseline = field(default_factory=Baseline)
     references: list[Reference] = field(default_factory=list)
     """The expected records of each topic that a clean run has written to."""
@@ -89,10 +92,10 @@ class CleanRuns:
         For example, a consumer with `auto.offset.reset=latest` skips the input that was written before it started. Its
         run is repeated, and this time the input is written once the consumer is fetching.
         """
-        has_failed = bool(run.crashes) or run.is_stuck
-        if not self.zookeeper.learn(run.zookeeper, has_failed=has_failed, check_failed=bool(run.check_failure)):
+        symptom = "crashed" if run.crashes else "stuck" if run.is_stuck else "check" if run.check_failure else ""
+        if not self.zookeeper.learn(run.zookeeper, symptom):
             return False
-        if has_failed:
+        if run.crashes or run.is_stuck:
             return True  # it teaches nothing, and `problem_of` reports it
         learned = run.learned(self.baseline)
         # `run.baseline` is what this run was fed by. A parallel run may have updated `self.baseline` since.
@@ -348,11 +351,35 @@ class CleanRuns:
         return {reference.topic: reference.method for reference in self.references}
 
     @property
+    def shared_files(self) -> list[str]:
+        """The files outside their working directories that several clean runs had open for writing."""
+        runs_by_file = Counter(file for run in self._runs for file in run.outside_files)
+        return sorted(file for file, runs in runs_by_file.items() if runs > 1)
+
+    @property
+    def leak(self) -> str:
+        """Why state seems to pass from one run to the next, or an empty string.
+
+        A name does not tell a log from a database, so a shared file counts only if the clean runs have other results.
+        Their differences would be taken for chance, and be left out of the comparison, as with a total that goes on.
+        """
+        if not self.shared_files or self.id_field:  # with `--id-field`, no contents are compared anyway
+            return ""
+        for output in self.outputs:
+            if not _have_same_results([run.kafka.output.records.get(output.topic, []) for run in self._runs]):
+                return f"the clean runs share {some(self.shared_files, 1)}, and disagree on {output.topic}"
+        return ""
+
+    @property
     def doubt(self) -> str:
         """Why a missing record might not be noticed, or an empty string.
 
         A loss must show in the check, in an output topic or in the tree of ZooKeeper, which are tried in this order.
         """
+        if self.leak and not self.may_share_state:
+            do = "give the file a relative path (Kafka Streams: state.dir=state)"
+            return f"{self.leak}; {do}, or pass --accept {SHARED_STATE} if it is not the cause"
+
         internal = self._internal_topics
         required = [reference for reference in self.references if reference.topic not in internal]
 
@@ -422,16 +449,21 @@ class CleanRuns:
             notes.append(f"no further output came in {format_ms(self.plan.within_ns / NS_PER_MS)} (--within)")
         if self._runs and self.doubt:
             notes.append(f"the exploration can fail, but not pass: {self.doubt}")
-        if files := sorted({file for run in self._runs for file in run.outside_files}):
-            notes.append(
-                f"warning: the program writes {files[0]}, so its state may leak from one run into the next; give it a "
-                "relative path (Kafka Streams: state.dir=state)"
-            )
         return notes + self.zookeeper.notes
 
 
 def _ids(records: Sequence[TopicRecord]) -> set[str]:
     return {data.decode() for record in records for name, data in record.headers if name == ID_TAG and data}
+
+
+def _have_same_results(samples: Sequence[Sequence[TopicRecord]]) -> bool:
+    """Return whether runs wrote the same records, or the same last one of each key, but for times and random ids."""
+    contents = {frozenset(map(masked, records)) for records in samples}
+    if len(contents) == 1:
+        return True
+    is_keyed = all(record.key for records in samples for record in records)
+    last_values = {frozenset({record.key: masked(record) for record in records}.values()) for records in samples}
+    return is_keyed and len(last_values) == 1
 
 
 def _doubt_about_tree(tree: TreeReference) -> str:

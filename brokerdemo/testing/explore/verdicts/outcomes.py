@@ -10,6 +10,7 @@ from enum import StrEnum
 from fnmatch import fnmatchcase
 from itertools import dropwhile
 
+from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.plurals import plural
 from brokerdemo.kafka.request_faults import Action, Point
 from brokerdemo.testing.explore.planning.destination import DESTINATION
@@ -22,9 +23,6 @@ from brokerdemo.testing.explore.verdicts.confirmation import (
 )
 from brokerdemo.testing.judge.verdict import RULES, Evidence, Verdict, parse_accepted
 
-"""The record of one run."""
-"""The detailed record of a run. Once its point has been judged, only a smaller record of type `R` is kept."""
-
 
 class Status(StrEnum):
     SURVIVED = "survived"
@@ -35,7 +33,7 @@ class Status(StrEnum):
     TREE_DIFFERS = "tree differs"
     """A crash or an expiry left surplus znodes or other values, and only a check could say if that is harmless."""
     WARNING = "warning"
-    """The program has survived an outage such as `kill_broker=10s`, but rejected input meanwhile."""
+    """The program has survived an outage such as `kill_broker=10s`, but rejected input meanwhile, which is a pass."""
     NOT_REACHED = "not reached"
     NOT_JUDGED = "not judged"
 
@@ -113,6 +111,14 @@ class Results[R]:
     """The most inputs that a clean run committed before their output was safe, or None if the outputs do not tell."""
     spare_s: float = 0
     """How much time a named point that survives may take for further runs."""
+
+    def check_patterns(self) -> None:
+        """Raise ClusterError (usage) if a pattern of `accept` matches no point, whether named or derived."""
+        points = [*self.points, *self.derived]
+        for pattern in self.accept:
+            if not any(_is_accepted(point, pattern) for point in points):
+                what = f"{pattern} is accepted, but the program has no such point"
+                raise ClusterError(Code.USAGE, what, "", "correct it, or leave it out")
 
     def outcome[A](self, point: Point, evidence: Evidence, run: A, known_bug: str) -> Outcome[A]:
         """Classify a single run. `known_bug` is the client bug whose signature it shows, if any."""
@@ -392,11 +398,11 @@ def _since_failure[R](outcomes: Sequence[Outcome[R]]) -> list[Outcome[R]]:
     return list(dropwhile(lambda outcome: not outcome.evidence.failures, valid))
 
 
-def split_accepted(texts: Iterable[str]) -> tuple[frozenset[str], list[str]]:
+def split_accepted(texts: Iterable[str], of: str = "service") -> tuple[frozenset[str], list[str]]:
     """Split the values of `--accept` into findings and patterns of points. Raises ClusterError for a wrong name."""
     listed = list(texts)
     patterns = [text for text in listed if ":" in text or "*" in text]
-    return parse_accepted(text for text in listed if text not in patterns), patterns
+    return parse_accepted((text for text in listed if text not in patterns), of), patterns
 
 
 def _is_accepted(point: Point, pattern: str) -> bool:

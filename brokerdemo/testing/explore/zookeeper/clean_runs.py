@@ -23,8 +23,13 @@ class ZooKeeperCleanRuns:
     runs: list[ZooKeeperObservations] = field(default_factory=list)
     tree: TreeReference | None = None
     """None unless the program uses ZooKeeper."""
-    needs_first_ahead: bool = False
-    """True if the program failed without a fault when instance 2 got ahead."""
+    failures_with_second_ahead: list[str] = field(default_factory=list)
+    """The symptom of each run that failed without a fault when instance 2 got ahead, such as `crashed`."""
+
+    @property
+    def needs_first_ahead(self) -> bool:
+        """True once such a failure has been reproduced. It fails the exploration, in which instance 1 then leads."""
+        return len(self.failures_with_second_ahead) > 1
 
     def new_run(self, plan: Plan, point: Point | None, sample: int | None) -> ZooKeeperObservations:
         """Prepare a run with a fault, or the clean run number `sample`.
@@ -42,12 +47,12 @@ class ZooKeeperCleanRuns:
             run.is_first_slow = sample == SLOW_SAMPLE
         return run
 
-    def learn(self, run: ZooKeeperObservations, *, has_failed: bool, check_failed: bool) -> bool:
-        """Update the baseline from a clean run. Return False if the run must be repeated with it."""
+    def learn(self, run: ZooKeeperObservations, symptom: str) -> bool:
+        """Update the baseline from a clean run, which has a `symptom` if it has failed. Return False to repeat it."""
         if not run.is_used:
             return True
-        if has_failed or check_failed:
-            return not self._has_another_way_to_run(run, check_failed=check_failed)
+        if symptom:
+            return not self._has_another_way_to_run(run, symptom)
         self.baseline = run.learned(self.baseline)
         if run.baseline.is_known:
             return True
@@ -60,23 +65,23 @@ class ZooKeeperCleanRuns:
         # Later runs end once the other work is done, so they have far fewer requests.
         return not self.baseline.periodic
 
-    def _has_another_way_to_run(self, failed: ZooKeeperObservations, *, check_failed: bool) -> bool:
+    def _has_another_way_to_run(self, failed: ZooKeeperObservations, symptom: str) -> bool:
         """Return whether a failed clean run should be repeated under other conditions, and set those conditions.
 
-        If the run let instance 2 win the contested znodes, all further runs let instance 1 win. Otherwise, if the check
-        of a service failed while the service was running, all further runs stop the service before the check.
+        If the check of a service failed while the service was running, all further runs stop the service before the
+        check. Otherwise, a run that let instance 2 win the contested znodes is repeated; see `needs_first_ahead`.
         """
         if self.runs:
             return False  # earlier clean runs have passed under the current conditions
-        if failed.winner != FIRST:
-            self.needs_first_ahead = True
-            return True
         is_service = len(failed.exited) < failed.plan.instances
         # The first two clean runs may be parallel. If the other has just set `self.baseline.is_checked_late`, this one
         # was still made without it, and is repeated too.
-        if check_failed and is_service and not failed.baseline.is_checked_late:
+        if symptom == "check" and is_service and not failed.baseline.is_checked_late:
             # The rest of the baseline is dropped, so the repeat learns it anew with the longer waits.
             self.baseline = ZooKeeperBaseline(is_checked_late=True)
+            return True
+        if failed.winner != FIRST:
+            self.failures_with_second_ahead.append(symptom)
             return True
         return False
 
@@ -95,7 +100,5 @@ class ZooKeeperCleanRuns:
         if self.tree and self.baseline.exits < self.runs[0].plan.instances:
             notes.append("the program does not exit, so a run ends when it has settled")
         if self.needs_first_ahead:
-            notes.append(
-                "warning: the program failed without a fault when instance 2 got ahead, so instance 1 always leads"
-            )
+            notes.append("the program failed without a fault when instance 2 got ahead, so instance 1 always leads")
         return notes

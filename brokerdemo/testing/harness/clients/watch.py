@@ -21,6 +21,7 @@ from brokerdemo.kafka.client import real_time as time
 from brokerdemo.kafka.request_log_entry import LogEntry
 from brokerdemo.testing.harness.clients.request_log_reader import RequestLogs, TopicDeletion
 from brokerdemo.testing.harness.clients.request_log_tail import request_log_sizes
+from brokerdemo.testing.harness.observation import idle_calls
 from brokerdemo.testing.harness.observation.observer import ClusterObserver, DefaultTimeout
 from brokerdemo.testing.harness.programs.service_spec import ServiceSpec
 from brokerdemo.testing.judge.advice import advise, portability_warnings
@@ -494,8 +495,10 @@ class Watch(AbstractAsyncContextManager[Seen]):
         given = {name: value for name, value in arguments.items() if value is not None}
         self.seen = Seen(WatchOptions.parse(expect, is_fixture=True, **given))
         self._cluster = cluster
+        self._entered = idle_calls.expect("watch", "async with")
 
     async def __aenter__(self) -> Seen:
+        self._entered()
         self._start = await WatchStart.now(self._cluster)
         self._cluster._require(REQUEST_LOGS, "the request logs of the brokers")
         return self.seen

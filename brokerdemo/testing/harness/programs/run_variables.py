@@ -29,6 +29,13 @@ def free_port(host: str = LOOPBACK) -> int:
     raise ClusterError(Code.ENVIRONMENT, f"no port from {PORTS[0]} to {PORTS[-1]} is free on {host}", "", "")
 
 
+def refuse_fixed_name() -> None:
+    """Raise ClusterError (usage) if the environment would give all runs of an exploration the same name."""
+    if RUN_VARIABLE in os.environ:
+        why = "each run needs a name of its own, or it would find the state of the others"
+        raise ClusterError(Code.USAGE, f"${RUN_VARIABLE} is set", why, f"unset {RUN_VARIABLE}")
+
+
 class RunVariables:
     """The environment variables of one run. A variable that the user has set keeps its value."""
 

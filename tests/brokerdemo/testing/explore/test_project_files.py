@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.testing.explore.running.project_files import missed_file, with_absolute_paths
 from brokerdemo.testing.explore.running.run_files import RunFiles
 from brokerdemo.testing.harness.programs import tree_size
@@ -172,9 +173,20 @@ def test_large_neighbours_and_hidden_directories_are_not_copied(origin, tmp_path
     assert copied & {"words.py", "data", ".git"} == {"words.py"}
 
 
-def test_a_name_that_cannot_be_shared_with_a_command_in_the_project_is_reported(origin, tmp_path):
-    files = RunFiles(origin, tmp_path, tmp_path, helpers=[": > app.cfg"], programs=["cd . && ship ./app.cfg shop.db"])
-    assert files.split_names() == ["app.cfg"]
+@pytest.mark.processes
+@pytest.mark.parametrize(
+    ("setup", "feed"),
+    [(": > app.cfg", ""), ("rm app.cfg", ""), ("rm ./data/notes.txt ./data -r", ""), ("", "date >> app.cfg")],
+)
+def test_a_helper_must_not_change_a_file_of_which_the_program_gets_the_original(run, setup, feed):
+    with pytest.raises(ClusterError, match="means two files") as raised:
+        run(setup, feed, "cd . && cat ./app.cfg && ls data")
+    assert raised.value.code == Code.USAGE
+
+
+@pytest.mark.processes
+def test_a_helper_may_read_a_file_of_which_the_program_gets_the_original(run):
+    assert run("cat app.cfg > seen", "cat app.cfg >> seen", "cd . && cat ./app.cfg") == {"seen": "configconfig"}
 
 
 @pytest.mark.processes

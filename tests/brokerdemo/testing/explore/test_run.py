@@ -515,13 +515,8 @@ def test_a_clean_run_that_fails_is_an_error_that_says_what_to_do(inputs, events,
 
 
 def test_the_user_is_told_what_weakens_the_comparison():
-    def work(service):
-        service.run.outside_files = ["/var/state.db"]
-        service.work(commits=False)
-
-    idle, leak = clean_runs(work).notes
+    (idle,) = clean_runs(lambda service: service.work(commits=False)).notes
     assert "does not commit" in idle
-    assert "writes /var/state.db" in leak
     assert healthy().notes == []
 
 

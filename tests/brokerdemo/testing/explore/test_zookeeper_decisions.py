@@ -122,17 +122,23 @@ def test_a_clean_run_is_repeated_if_it_has_shown_a_better_way_to_run_it(
 ):
     clean, has_failed = ZooKeeperCleanRuns(), fields.pop("has_failed", False)
     run = played(script, **fields)
-    assert clean.learn(run, has_failed=has_failed, check_failed=check_failed) is is_usable
+    assert clean.learn(run, "crashed" if has_failed else "check" if check_failed else "") is is_usable
     clean.add(run)
     expected = {"is_known": False, "is_checked_late": False} | learned
     assert {name: getattr(clean.baseline, name) for name in expected} == expected
-    notes = {"does not exit": clean.baseline.is_known, "always leads": "winner" in fields}
-    assert {text: text in " ".join(clean.notes) for text in notes} == notes
+    assert ("does not exit" in " ".join(clean.notes)) == clean.baseline.is_known
+    assert clean.failures_with_second_ahead == (["crashed"] if "winner" in fields else [])
+
+
+def test_a_check_that_came_too_soon_is_not_blamed_on_the_order_of_the_instances():
+    clean = ZooKeeperCleanRuns()
+    assert not clean.learn(played("get:/a", winner=SECOND), "check")
+    assert (clean.baseline.is_checked_late, clean.failures_with_second_ahead) == (True, [])
 
 
 def test_a_failure_of_a_later_clean_run_is_not_excused_and_teaches_nothing():
     clean = ZooKeeperCleanRuns(runs=[played("get:/a")])
-    assert clean.learn(played("get:/a", winner=SECOND), has_failed=False, check_failed=True)
+    assert clean.learn(played("get:/a", winner=SECOND), "check")
     assert clean.baseline == ZooKeeperBaseline()
     assert clean.notes == []
 
@@ -149,7 +155,8 @@ def test_the_reference_covers_all_clean_runs_and_leaves_out_what_is_written_peri
     case("second sample", sample=1, expected={"winner": SECOND}),
     case("third sample", sample=2, expected={"winner": SECOND, "is_first_slow": True}),
     case("fourth sample", sample=3),
-    case("the first must lead", sample=1, needs_first_ahead=True),
+    case("a failure is reproduced", sample=1, failures=["stuck"], expected={"winner": SECOND}),
+    case("the first must lead", sample=1, failures=["stuck", "stuck"]),
     case("one instance", instances=1, sample=1),
     case("a Kafka point", point="Produce:after:drop"),
     case(
@@ -160,11 +167,11 @@ def test_the_reference_covers_all_clean_runs_and_leaves_out_what_is_written_peri
     instances=2,
     point=None,
     sample=None,
-    needs_first_ahead=False,
+    failures=[],
     expected={},
 )
-def test_the_instances_take_turns_as_the_winner(instances, point, sample, needs_first_ahead, expected):
-    clean = ZooKeeperCleanRuns(KNOWN, [run_of("exists /a", winner=SECOND)], TreeReference([[]], 1), needs_first_ahead)
+def test_the_instances_take_turns_as_the_winner(instances, point, sample, failures, expected):
+    clean = ZooKeeperCleanRuns(KNOWN, [run_of("exists /a", winner=SECOND)], TreeReference([[]], 1), failures)
     run = clean.new_run(Plan(within_ns=S, instances=instances, has_check=True), point and parse_point(point), sample)
     expected = {"winner": FIRST, "is_first_slow": False, "point": None} | expected
     expected |= {"baseline": KNOWN, "reference": clean.tree}

@@ -15,11 +15,13 @@ async def test_only_a_call_that_has_not_started_is_idle():
     cluster.cut(1)
     cluster.on("Produce").drop_reply()
     cluster.kill(1).close()
+    cluster.watch()
     sentences = idle_calls.take()
     assert [sentence.split("`")[1::2] for sentence in sentences] == [
         ["cut", "async with"],
         ["on", "async with"],
         ["kill", "await"],
+        ["watch", "async with"],
     ]
     assert all(sentence.startswith("test_idle_calls.py:") for sentence in sentences)
     assert idle_calls.take() == []
