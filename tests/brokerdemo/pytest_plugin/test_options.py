@@ -251,7 +251,9 @@ def test_the_zookeeper_option_selects_the_server_of_the_fixture(project: Path) -
     assert (code, "1 passed, 1 skipped" in out) == (0, True), out
 
 
+@pytest.mark.processes
 def test_a_test_is_skipped_if_it_would_be_explored_on_an_external_cluster(project: Path) -> None:
+    (project / "pyproject.toml").write_text("")
     (project / "test_shop.py").write_text("import pytest\n@pytest.mark.explore\ndef test_shop(brokers): pass")
     with socket.create_server(("127.0.0.1", 0)) as silent:
         code, out = run(project, *PLAIN, "-rs", f"--brokers-bootstrap=127.0.0.1:{silent.getsockname()[1]}")

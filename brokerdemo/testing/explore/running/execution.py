@@ -17,6 +17,7 @@ import trio
 from brokerdemo.common.durations import NS_PER_S
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.listeners import ALL_ADDRESSES, LOOPBACK
+from brokerdemo.common.plurals import some
 from brokerdemo.kafka.client.client_config import parse_bootstrap
 from brokerdemo.kafka.client.connection import Address
 from brokerdemo.testing.explore.planning.plan import FIRST, Plan
@@ -24,7 +25,7 @@ from brokerdemo.testing.explore.planning.time_limits import QUIET_NS
 from brokerdemo.testing.explore.running.destination_proxy import DestinationProxy
 from brokerdemo.testing.explore.running.feed_command import FeedCommand
 from brokerdemo.testing.explore.running.kafka_driver import KafkaDriver
-from brokerdemo.testing.explore.running.project_files import environment_for, missed_file
+from brokerdemo.testing.explore.running.project_files import environment_for
 from brokerdemo.testing.explore.running.run_files import RunFiles
 from brokerdemo.testing.explore.running.working_directory import FileWatcher, files_open_outside
 from brokerdemo.testing.explore.state.finishing import needs_comparison
@@ -32,14 +33,14 @@ from brokerdemo.testing.explore.state.open_transactions import left_open
 from brokerdemo.testing.explore.state.run import Run
 from brokerdemo.testing.explore.state.run_states import Step
 from brokerdemo.testing.explore.state.timed_commit import is_commit_imminent
-from brokerdemo.testing.explore.verdicts.clean_run_problems import hint_for_missed_file
+from brokerdemo.testing.explore.verdicts.clean_run_problems import where_it_ran
 from brokerdemo.testing.explore.verdicts.evidence import has_wrong_records
 from brokerdemo.testing.explore.zookeeper.instances import INSTANCE_VARIABLE, Instances
 from brokerdemo.testing.explore.zookeeper.server import Server
 from brokerdemo.testing.harness.clients.request_log_reader import POLL_S
 from brokerdemo.testing.harness.programs.feed import Feed
 from brokerdemo.testing.harness.programs.program import CHECK_WITHIN_S, CONNECT_VARIABLES, Program
-from brokerdemo.testing.harness.programs.program_output import PORT_IN_USE, has_error
+from brokerdemo.testing.harness.programs.program_output import PORT_IN_USE
 from brokerdemo.testing.harness.programs.run_variables import DESTINATION_VARIABLE, RunVariables
 from brokerdemo.testing.harness.programs.service_runner import CHECK, FEED, SETUP, Launch, ServiceRunner
 from brokerdemo.testing.harness.programs.service_spec import DELIVERED, ServiceSpec
@@ -167,13 +168,11 @@ class Execution:
         failure = await self._runner.set_up(self._subject.setup, self._helper_within_s)
         await self._instances.close_sessions(SETUP)
         if failure:
-            why = f"{failure}\nsee {self._run.directory}"
+            lines = [failure, where_it_ran(self._run)]
+            if left_out := [path.name for path in self._copies.left_out]:
+                lines.append(f"too large to be copied unless the command names it: {some(left_out)}")
             do = "--setup runs before each run; it must exit with 0, and leave nothing running"
-            if name := missed_file(failure, self._subject.origin, self._run.directory / "work"):
-                do = hint_for_missed_file(name)
-            if left_out := [path.name for path in self._copies.left_out if path.name in failure]:
-                do = f"{left_out[0]} is too large to be copied with its neighbours: name it in the command"
-            raise SetupError(Code.SCENARIO_BROKEN, "the setup failed", why, do)
+            raise SetupError(Code.SCENARIO_BROKEN, "the setup failed", "\n".join(lines), do)
         await self._copy_files(self._copies.share)
         self._kafka.begin_history()
 
@@ -214,23 +213,6 @@ class Execution:
         async with around_check or nullcontext():
             if not self._is_checked and not has_failed_in_zookeeper:
                 run.check_failure = await self._check()
-        # A clean run may have failed because a command looked for a project file in the empty working directory.
-        if run.point is None:
-            run.missed_file = missed_file(self._output_of_failure(), self._subject.origin, run.directory / "work")
-
-    def _output_of_failure(self) -> str:
-        """Return the output of the command that has failed a clean run: the program, the feed command or the check."""
-        run = self._run
-        if run.crashes:
-            return run.last_output
-        # A program that has sent no request also fails its feed command and its check, so its own error comes first.
-        if not run.kafka.history.requests and not run.zookeeper.is_used:
-            return "\n".join([run.last_output, run.kafka.input.offers.refusal, run.check_failure])
-        # The feed command has records left. It has no `refusal` unless its latest call has failed.
-        if run.kafka.input.is_offering:
-            return run.kafka.input.offers.refusal or run.last_output
-        # Without a failed check, the program may have printed an error and then stalled.
-        return run.check_failure or run.last_output
 
     async def check_without_program(self) -> None:
         """Feed all input and run the check, without ever starting the program."""
@@ -474,8 +456,8 @@ class Execution:
         fault, history = self._run.fault, self._run.kafka.history
         await self._second.stop(self._run.plan.within_ns / NS_PER_S)
         # If it has crashed, `_observe_second` has already stored its output in `last_output`.
-        if not fault.second_has_crashed and has_error(output := self._second.excerpt()):
-            self._run.second_output = output
+        if not fault.second_has_crashed:
+            self._run.second_output = self._second.excerpt()
         self._second = None
         self._kafka.read_requests()
         await self._remove_members_of_second()

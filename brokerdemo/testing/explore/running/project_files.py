@@ -11,9 +11,6 @@ from pathlib import Path
 
 _WORD = re.compile(r"""(?:'[^']*'|"[^"]*"|[^\s'";&|<>()])+""")
 _FOLLOWED_BY_A_PATH = ("cd", "-cp", "-classpath", "--class-path")
-_NOT_FOUND = re.compile(
-    r"no such file|not ?found|ENOENT|no module named|(not|n't) (find|open|import|load|exist)", re.IGNORECASE
-)
 
 
 type Locate = Callable[[str, str], str]
@@ -72,22 +69,6 @@ def _with_paths_in_word(word: str, before: str, locate: Locate, *, expects_path:
 def _exists(path: str, origin: Path) -> bool:
     """Return whether a relative path exists in `origin`. For `data/*`, it is enough that `data` does."""
     return bool(path) and not os.path.isabs(path) and os.path.exists(origin / path.removesuffix("*"))
-
-
-def missed_file(output: str, origin: Path, working_directory: Path) -> str:
-    """Return a file or a Python module that a command's output reports as missing although it is in `origin`, or ""."""
-    for line in filter(_NOT_FOUND.search, output.splitlines()):
-        # A message may give the absolute path in the working directory, of which we need the relative part.
-        words = re.findall(r"[\w./-]*\w", line.replace(f"{working_directory}/", ""))
-        for word in reversed(words):  # most messages end with the name
-            # `data` is a name in "open data: no such file", but not in "the data was not found".
-            is_name = re.search("[./]", word) or re.search(f"{word}['\":]", line)
-            if not is_name:
-                continue
-            for name in (word, f"{word}.py"):  # "No module named 'app'" means app.py
-                if _exists(name, origin) and not _exists(name, working_directory):
-                    return name
-    return ""
 
 
 def environment_for(command: str, origin: Path) -> dict[str, str]:

@@ -402,7 +402,5 @@ def _may_pass_check_after_long_wait(run: Run) -> bool:
         return False
     if run.zookeeper.is_used:
         return False  # `ZooKeeperCleanRuns.learn` has already tried a longer wait
-    if run.missed_file:
-        return False  # that explains the failure
     # If the run has already waited as long as a control would, the control could show nothing new.
     return run.kafka.grace.final_idle_ns < control_grace(run).always_ns

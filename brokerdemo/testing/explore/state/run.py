@@ -98,11 +98,9 @@ class Run:
     last_output: str = ""
     """The end of the program's output at its last crash, or else at the end of the run, with its last traceback."""
     second_output: str = ""
-    """The same for a second instance, if it has printed an error."""
+    """The same for a second instance."""
     notes: list[tuple[int, str]] = field(default_factory=list)
     """Our own actions, and the exits of the program, each with its time in ns."""
-    missed_file: str = ""
-    """A file of the project that the program or the check has reported as missing in its working directory."""
     outside_files: list[str] = field(default_factory=list)
     """The files outside its working directory that the program had open for writing in a clean run."""
     seconds: float = 0

@@ -29,14 +29,15 @@ def problem_of(run: Run) -> ClusterError | None:
         _failed_check,
     ):
         if problem := rule(run):
-            do = hint_for_missed_file(run.missed_file) if run.missed_file else problem.do
-            return ClusterError(Code.SCENARIO_BROKEN, problem.what, f"{problem.output}\nsee {run.directory}", do)
+            why = f"{problem.output}\n{where_it_ran(run)}"
+            return ClusterError(Code.SCENARIO_BROKEN, problem.what, why, problem.do)
     return None
 
 
-def hint_for_missed_file(name: str) -> str:
-    """Return what to do if a command has not found a file that the user's project has."""
-    return f"{name} is in your project, but runs have an empty directory: name it by path, or begin with 'cd . && '"
+def where_it_ran(run: Run) -> str:
+    """Return where to look after a command has failed, and why it may have missed a file of the user's project."""
+    hint = "runs begin in an empty directory: name a file of your project by its path, or begin with 'cd . && '"
+    return f"see {run.directory}\n{hint}"
 
 
 def _crashed(run: Run) -> _Problem | None:

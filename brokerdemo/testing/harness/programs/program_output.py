@@ -36,10 +36,6 @@ def excerpt(output: str, count: int) -> list[str]:
     return shown
 
 
-def has_error(output: str) -> bool:
-    return any(_TRACEBACK in line or _ERROR.search(line) or _LOGGED_ERROR.search(line) for line in _lines(output))
-
-
 def _lines(output: str) -> list[str]:
     return [line[:LINE_CHARACTERS_MAX] for line in output.strip("\n").splitlines()]
 

@@ -102,13 +102,6 @@ async def test_the_program_and_the_check_read_the_file_that_the_feed_command_wri
 
 
 @pytest.mark.processes
-async def test_a_failed_check_does_not_hide_the_module_that_the_program_has_missed(execute, tmp_path):
-    (tmp_path / "shop.py").touch()
-    await execute("""printf "No module named 'sh%s'" op | tee log""", check="echo no rows; false", origin=tmp_path)
-    assert execute.run.missed_file == "shop.py"
-
-
-@pytest.mark.processes
 async def test_a_record_is_offered_until_it_is_accepted(execute):
     feed = Feed(((b"anna", b"order {n}"),))
     offer = "cat >> log; test -e up"

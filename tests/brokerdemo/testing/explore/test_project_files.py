@@ -5,12 +5,11 @@ import sqlite3
 import subprocess
 import sys
 from contextlib import closing
-from pathlib import Path
 
 import pytest
 
 from brokerdemo.common.errors import ClusterError, Code
-from brokerdemo.testing.explore.running.project_files import missed_file, with_absolute_paths
+from brokerdemo.testing.explore.running.project_files import with_absolute_paths
 from brokerdemo.testing.explore.running.run_files import RunFiles
 from brokerdemo.testing.harness.programs import tree_size
 
@@ -193,21 +192,3 @@ def test_a_helper_may_read_a_file_of_which_the_program_gets_the_original(run):
 def test_a_command_that_begins_with_cd_runs_in_the_project(origin, run):
     assert run("cd . && rm shop.db") == {}
     assert not (origin / "shop.db").exists()
-
-
-@pytest.mark.parametrize(
-    ("output", "name"),
-    [
-        ("FileNotFoundError: [Errno 2] No such file or directory: 'app.cfg'", "app.cfg"),
-        ("python: can't open file '/run/work/tools/seed.py': [Errno 2] No such file or directory", "tools/seed.py"),
-        ("ModuleNotFoundError: No module named 'tools'", "tools"),
-        ("java.io.FileNotFoundException: data/notes.txt (No such file or directory)", "data/notes.txt"),
-        ("open data: no such file or directory", "data"),
-        ("FileNotFoundError: [Errno 2] No such file or directory: 'typo.cfg'", ""),
-        ("ModuleNotFoundError: No module named 'psycopg'", ""),
-        ("the data was not found", ""),
-        ("KeyError: 'app.cfg'", ""),
-    ],
-)
-def test_the_empty_directory_is_blamed_only_for_a_missing_file_that_the_project_has(origin, output, name):
-    assert missed_file(output, origin, Path("/run/work")) == name

@@ -484,7 +484,6 @@ def test_an_id_field_must_fit_one_of_the_output_topics():
         (ORDERS, "wait", "the program sent no request", "{bootstrap}"),
         (ORDERS, "wait", "the program sent no request", "still starting, give it more time with --within 120s"),
         (ORDERS, "connects wait", "the program was still starting", "--within 120s"),
-        (ORDERS, "wait misses", "the program sent no request", "empty directory"),
         (ORDERS[:1], "join wait", "the program did not read all of orders", "--reads"),
         ((), "join wait", "the program did not end", "--reads"),
         (ORDERS, "join work check", "the check failed", "exit with 0"),
@@ -494,9 +493,7 @@ def test_a_clean_run_that_fails_is_an_error_that_says_what_to_do(inputs, events,
     clean = CleanRuns(Plan(inputs=inputs, partitions=1, within_ns=NS_PER_S), baseline=Baseline(commits=False))
     service = Service(clean, sample=0)
     for event in events.split():
-        if event == "misses":
-            service.run.missed_file = "app.py"
-        elif event == "connects":
+        if event == "connects":
             service.ask("FindCoordinator")
         elif event == "check":
             assert problem_of(service.run) is None
@@ -511,6 +508,7 @@ def test_a_clean_run_that_fails_is_an_error_that_says_what_to_do(inputs, events,
     assert error.code == Code.SCENARIO_BROKEN
     assert error.what.startswith(what)
     assert advice in error.do
+    assert "empty directory" in error.why
     assert error.why.startswith(service.run.check_failure or service.run.last_output or "it printed nothing")
 
 
