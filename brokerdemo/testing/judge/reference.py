@@ -513,7 +513,7 @@ class Reference:
         if difference.changed or not self._are_last_values_comparable:
             return
         expected = {record.key: record for record in self._clean}  # the last record of each key
-        allowed = self._allowed_last_contents(difference, records)
+        allowed = self._allowed_last_contents(records)
         wrong = [
             last
             for last in _last_of_each_key(records)
@@ -541,22 +541,21 @@ class Reference:
         has_updated_keys = len(_last_of_each_key(self._clean)) < len(self._clean)
         return self._is_reduced or has_updated_keys or self._method.name == BY_LAST_VALUE
 
-    def _allowed_last_contents(self, difference: Difference, records: Records) -> set[Hashable]:
+    def _allowed_last_contents(self, records: Records) -> set[Hashable]:
         """Return the contents with which the keys of a run may end."""
         finals = _last_of_each_key(self._clean)
         if self._method.name == BY_LAST_VALUE:
             return set(map(self._last_content, finals))
         # The other methods also compare the individual records. A key may then end with any value that the clean runs
         # wrote for it, because that only means that the records came in a different order.
-        if not self._method.is_counted or difference.missing:
+        if self._method.is_by_input:
             return set(map(self._last_content, self._clean))
-        # If the records are only counted, the right final value must also occur somewhere. For the clean values 1 and
-        # 2, a key may have 2 and then 1, but not 1 twice.
+        # If the records name no input, the right final value must also occur somewhere. For the clean values 1 and 2,
+        # a key may have 2 and then 1, but not 1 twice. A key that lacks records may lack its final value among them.
         written = set(map(self._last_content, records))
-        complete_keys = {final.key for final in finals if self._last_content(final) in written}
-        # A key without its final value gets no allowed content. This is skipped above if records are missing, because
-        # the final value may be among them.
-        return {self._last_content(record) for record in self._clean if record.key in complete_keys}
+        lacking = Counter(record.key for record in self._clean) - Counter(record.key for record in records)
+        keys = {final.key for final in finals if self._last_content(final) in written} | lacking.keys()
+        return {self._last_content(record) for record in self._clean if record.key in keys}
 
     def reordered(self, records: Records) -> list[Reordering]:
         """Return the pairs of records with the same key whose outputs were written in the wrong order.
@@ -631,8 +630,11 @@ def _drop_intermediate_values(
 
     Example: the clean runs wrote only the count 6 for a key, and this run writes 3 and then 6. The 3 is not unexpected.
     """
-    # A key with a wrong last value is reported once, as changed, and not also as missing.
+    # A key with a wrong last value is reported once, as changed, and not also as missing or repeated.
     difference.missing = [record for record in difference.missing if record.key not in wrong_keys]
+    is_copy = [record.key not in wrong_keys for record in difference.surplus]
+    difference.twice = list(compress(difference.twice, is_copy))
+    difference.surplus = list(compress(difference.surplus, is_copy))
     if difference.missing and not wrong_keys:
         return  # missing and unexpected records together suggest regrouped input, which is a doubt and no loss
     difference.unexpected = [record for record in difference.unexpected if record.key not in known_keys]

@@ -350,6 +350,12 @@ def test_a_total_that_falls_back_to_an_earlier_value_is_wrong_although_its_key_h
     assert len(clean.compare(counts(*written.split(), stamped=True)).changed) == changed
 
 
+def test_a_count_that_starts_again_is_wrong_and_neither_lost_nor_repeated():
+    clean = reference(*(counts("a1", "a2", "a3", "a4") for _ in range(2)), inputs=INPUTS[:4])
+    difference = clean.compare(counts("a1", "a2", "a1", "a2"))
+    assert (len(difference.changed), difference.missing, difference.twice) == (1, [], [])
+
+
 def test_each_part_of_a_record_has_fields_and_need_not_be_valid_unicode():
     record = TopicRecord("out", 0, 0, b"key", b'{"name": "\\ud800"}', (("trace", b"1"),))
     expected = {"key ": b"key", "field name": b"?", "header trace": b"1"}
