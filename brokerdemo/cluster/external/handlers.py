@@ -96,7 +96,9 @@ class DrillAdmin(KafkaAdmin):
         if only_ours := await cluster.resources.apply_settings(scope, dict(changes)):
             warnings.append(f"this cluster has no such setting: {some(only_ours)} (not applied)")
         is_confined = cluster.options.shared and scope == "cluster" and changes.keys() - only_ours
-        if is_confined and (others := cluster.resources.borrowed_topics()):
+        # An internal topic is among them only because an earlier fault has hit a coordinator.
+        others = [topic for topic in cluster.resources.borrowed_topics() if topic not in INTERNAL_TOPICS]
+        if is_confined and others:
             warnings.append(f"the cluster is shared, so the run's settings do not apply to {some(others)}")
         for warning in warnings:
             cluster.warnings.add(warning)

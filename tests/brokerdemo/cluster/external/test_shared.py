@@ -62,10 +62,12 @@ async def test_a_setting_that_would_reach_other_people_is_refused(drill, autojum
 async def test_a_declared_topic_that_exists_is_spared_and_named(drill, autojump_clock):
     await drill.begin()
     await drill.fails("topics_create", name="payments")
+    drill.kafka.add_topic("__consumer_offsets", [1, 2, 3])
+    await drill.cluster.resources.follow(["__consumer_offsets"])  # as a fault at a coordinator does
     reply = await drill("config_set", scope="cluster", settings={MIN_ISR: "3"})
     assert reply["warning"] == "the cluster is shared, so the run's settings do not apply to payments"
     assert await drill.warnings() == [reply["warning"]]
-    assert drill.kafka.settings == {"topic:payments": {}}
+    assert drill.kafka.settings == {"topic:payments": {}, "topic:__consumer_offsets": {}}
 
 
 # --- whose topics and leaders
