@@ -67,6 +67,14 @@ def test_a_client(brokers, client, ending):
         brokers.end(faults)
 
 
+def test_a_client_that_comes_and_goes(brokers):
+    faults = brokers.begin("slow", "client:job", delay_ms=1)
+    producer = Producer({"bootstrap.servers": brokers.bootstrap, "client.id": "job"})
+    producer.produce("demo", b"paid")
+    producer.close()
+    brokers.end(faults)
+
+
 @pytest.mark.parametrize("group", ["shop", "shpo"])
 def test_a_group(brokers, group):
     brokers.configure(f"group:{group}", {"consumer.session.timeout.ms": "50000"})

@@ -39,6 +39,7 @@ from brokerdemo.kafka.client.client_config import parse_bootstrap
 from brokerdemo.kafka.client.undo import Journal, Report, Settings
 from brokerdemo.kafka.record_batch import CorruptBatchError
 from brokerdemo.kafka.request_faults import Rule
+from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.observe.metrics import MOMENTS, of_moments
 from brokerdemo.testing.harness.clients import filler
 from brokerdemo.testing.harness.clients.watch import Watch
@@ -110,8 +111,8 @@ class Cluster(ClusterObserver):
         """If set, awaited when this object has configured the size of the offsets topic, or is about to create it."""
         self._accepted = frozenset[str]()
         """The findings that the test or the scenario accepts."""
-        self._absent_clients: dict[str, str] = {}
-        """For each fault that names a client which no broker has seen yet: a sentence that says so."""
+        self._absent_clients: dict[str, tuple[FaultReport, str]] = {}
+        """Each fault that names a client which no broker has seen yet, with a sentence that says so."""
         self._configured_groups: set[str] = set()
         self._on_refresh: Callable[[], Awaitable[None]] | None = None
         """If set, awaited at each `refresh` of a test, and so during most waits, which it may end with an error."""
@@ -783,7 +784,7 @@ class Cluster(ClusterObserver):
         self._since = await self.now()
         reply = await self._ask(call)
         if "warning" in reply:
-            self._absent_clients |= {raw["fault"]: reply["warning"] for raw in reply["faults"]}
+            self._absent_clients |= {raw["fault"]: (raw, reply["warning"]) for raw in reply["faults"]}
         return tuple(Fault.of(raw, self._since) for raw in reply["faults"])
 
     async def _choose(self, target: int | str) -> int | str:
