@@ -415,5 +415,5 @@ def verdict_on(outcomes: Sequence[Outcome], *, needs_each: bool = False) -> tupl
     if all(outcome.fault == CHECK for outcome in tried):
         return Verdict.NOT_JUDGED, "no fault applies to this program"
     if unjudged := [outcome.fault for outcome in (outcomes if needs_each else tried) if not outcome.survived]:
-        return Verdict.NOT_JUDGED, f"there is no evidence for {', '.join(unjudged)}"
+        return Verdict.NOT_JUDGED, f"no verdict for {', '.join(unjudged)}; the table says why"
     return Verdict.PASSED, ""

@@ -55,6 +55,8 @@ class _Copy(NamedTuple):
     committed_ns: float
     topic: str
     doubt: str = ""
+    read_ns: float = 0
+    """When a reader first got it, or 0 if that shows nothing."""
 
 
 class Custody:
@@ -102,7 +104,7 @@ class Custody:
         if not self.relays:
             is_given_up = committed_ns < inf or self._has_moved_past(record)
             return Hold(committed_ns, committed_ns, committed_ns, is_given_up=is_given_up)
-        own = sorted(self._copies.get(record, ()))
+        own = sorted(self._doubted_if_bypassed(copy, record) for copy in self._copies.get(record, ()))
         if own and record in self._observation.accepted_ns:  # until then, the caller of the feed would try again
             committed_ns = max(own[0].safe_ns, self._observation.accepted_ns[record])
         possible = own
@@ -121,6 +123,16 @@ class Custody:
             released_in=released_in,
             is_given_up=not waits_in and (committed_ns < inf or self._has_moved_past(record)),
         )
+
+    def _doubted_if_bypassed(self, copy: _Copy, record: TopicRecord) -> _Copy:
+        """Doubt a copy if all outputs of its input were sent before anybody read it, as with an audit log."""
+        batches = [self._outputs.get(output, Output()).batch for output in self._ties.outputs.get(record, ())]
+        if self._ties.is_exact and batches and all(batch and batch.first_sent_ns < copy.read_ns for batch in batches):
+            why = (
+                f"the outputs do not come from their copies in {copy.topic}; accept at-risk if they would after a crash"
+            )
+            return copy._replace(doubt=why)
+        return copy
 
     def _possible_copies(self, record: TopicRecord, until_ns: float) -> Iterator[_Copy]:
         """Yield one copy for each relay whose records name no input, if any of them came while this one was held."""
@@ -229,8 +241,11 @@ class Custody:
 
         def copy(record: TopicRecord, output: Output, why: str) -> _Copy:
             commit_ns = max((self._commit_ns(reader, record) for reader in readers), default=inf)
+            # A changelog is read only after a crash, and an older record may have been read before the history began.
+            shows_read = output.batch is not None and topic in self._consumed_relays
+            read_ns = self._history.reads.first_read_ns(record.topic_partition, record.offset) if shows_read else 0
             # Without an acknowledgement, the service has relied on luck.
-            return _Copy(inf if _is_unconfirmed(output) else output.safe_ns, commit_ns, topic, why)
+            return _Copy(inf if _is_unconfirmed(output) else output.safe_ns, commit_ns, topic, why, read_ns)
 
         if matches := self._matches(topic, stored):
             yield from ((inputs[0], copy(each, stored[each], doubt)) for inputs, records in matches for each in records)

@@ -11,6 +11,7 @@ from collections import defaultdict
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from itertools import chain
+from math import inf
 from typing import Any, NamedTuple
 
 from brokerdemo.common.durations import NS_PER_MS, NS_PER_S
@@ -192,6 +193,11 @@ class _Written(NamedTuple):
     acked_ns: int
 
 
+class _Reached(NamedTuple):
+    end: int
+    t_ns: int
+
+
 class _ClientPartition(NamedTuple):
     client_id: str
     partition: TopicPartition
@@ -227,6 +233,8 @@ class Reads:
         """The offset commits in each producer's open transaction."""
         self._written: defaultdict[TopicPartition, list[_Written]] = defaultdict(list)
         """Every acknowledged batch, including the feed's."""
+        self._reached: defaultdict[TopicPartition, list[_Reached]] = defaultdict(list)
+        """Each Fetch response that went further than all before it."""
 
     @property
     def committed_topics(self) -> set[str]:
@@ -253,6 +261,11 @@ class Reads:
         """Return when the first batch at or after this offset was acknowledged."""
         index = bisect_left(self._written[partition], offset, key=lambda batch: batch.base_offset)
         return self._written[partition][index].acked_ns if index < len(self._written[partition]) else None
+
+    def first_read_ns(self, partition: TopicPartition, offset: int) -> float:
+        """Return the earliest time at which any reader can have got a record, or `inf`."""
+        index = bisect_right(self._reached[partition], offset, key=lambda response: response.end)
+        return self._reached[partition][index].t_ns if index < len(self._reached[partition]) else inf
 
     # --- requests
 
@@ -327,6 +340,8 @@ class Reads:
                 cursor.rewinds_ns.append(t_ns)
                 rewound_by_ns = self.written_ns(partition, cursor.end - 1) - self.written_ns(partition, offset)
                 cursor.rewound_by_ns = max(rewound_by_ns, cursor.rewound_by_ns)
+            if self.first_read_ns(partition, end - 1) == inf:
+                self._reached[partition].append(_Reached(end, t_ns))
             self.topics.add(partition.topic)
             self._received[_ClientPartition(entry.client_id, partition)].add(offset, end)
             cursor.received.add(offset, end)
@@ -362,7 +377,7 @@ class Reads:
 
     def forget_topic(self, topic: str) -> None:
         """Forget the offsets of a deleted topic, because those of a new topic with its name begin at 0 again."""
-        by_partition: list[dict[Any, Any]] = [self._written, self.out_of_range]
+        by_partition: list[dict[Any, Any]] = [self._written, self._reached, self.out_of_range]
         for table in [*by_partition, *(group.cursors for group in self.groups.values())]:
             for partition in [partition for partition in table if partition.topic == topic]:
                 del table[partition]

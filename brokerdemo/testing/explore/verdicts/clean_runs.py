@@ -417,7 +417,10 @@ class CleanRuns:
             tied = [reference.tied_inputs for reference in self.references if reference.topic in choice.split(",")]
             answered = set[TopicRecord]().union(*filter(None, tied))
             if None not in tied and len(answered) < len(self.plan.inputs):
-                return f"{plural(len(self.plan.inputs) - len(answered), 'input')} got no output in {choice}"
+                relays = (reference for reference in self.references if reference.topic in self.consumed_topics)
+                reached = [relay.topic for relay in relays if (relay.tied_inputs or answered) - answered]
+                way = f" went into {some(reached)} and" if reached else ""
+                return f"{plural(len(self.plan.inputs) - len(answered), 'input')}{way} got no output in {choice}"
         return ""
 
     @property

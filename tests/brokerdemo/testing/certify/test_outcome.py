@@ -48,7 +48,7 @@ def test_json_and_junit_agree_with_the_verdict_on_a_fault(name, verdict, junit, 
     ("names", "verdict", "reason"),
     [
         ("kill skipped check", "passed", ""),
-        ("kill blind blind", "not judged", "there is no evidence for blind, blind"),
+        ("kill blind blind", "not judged", "no verdict for blind, blind; the table says why"),
         ("skipped check", "not judged", "no fault applies to this program"),
         ("", "not judged", "no fault applies to this program"),
         ("blind stuck", "failed", ""),

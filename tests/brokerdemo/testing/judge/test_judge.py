@@ -11,6 +11,7 @@ from brokerdemo.testing.judge import matching
 from brokerdemo.testing.judge.advice import portability_warnings
 from brokerdemo.testing.judge.expectations import Service, WrongExpectationError
 from brokerdemo.testing.judge.reads import OffsetRanges
+from brokerdemo.testing.judge.verdict import Verdict
 from tests.brokerdemo.testing.judge.clients import (
     MESSAGE_TOO_LARGE,
     NOT_ENOUGH_REPLICAS,
@@ -295,6 +296,22 @@ def test_an_input_may_have_its_output_in_either_of_several_topics(billing, rejec
         billing.write("rejected", f'{{"reason": "too large", "order": {100 + number}}}')
     billing.commit(5)
     assert offsets(billing.findings().gone) == gone
+
+
+@pytest.mark.parametrize(("is_read_first", "verdict"), [(True, Verdict.PASSED), (False, Verdict.NOT_JUDGED)])
+def test_a_copy_excuses_an_early_commit_only_if_the_output_can_come_from_it(billing, is_read_first, verdict):
+    audit = {"topic": "audit", "partition": 0, "error": 0}
+    billing.ask("OffsetFetch", positions=[{**audit, "group": "stats", "offset": 0}])
+    billing.write("audit", *range(100, 110))
+    billing.commit(10)
+    steps = [
+        lambda: billing.ask("Fetch", connection="stats", fetched=[{**audit, "offset": 0, "next_offset": 10}]),
+        lambda: billing.write("invoices", *invoices(range(10))),
+    ]
+    for step in steps if is_read_first else reversed(steps):
+        step()
+    billing.ask("OffsetCommit", group="stats", member="m2", committed=[{**audit, "offset": 10}])
+    assert billing.findings().evidence().verdict is verdict
 
 
 def test_a_service_that_never_committed_has_lost_nothing(billing):
