@@ -400,7 +400,7 @@ def test_values_that_only_kafka_rejects_are_accepted_with_a_warning(brokers):
     admin = AdminClient({"bootstrap.servers": brokers.bootstrap})
     config = {"compression.type": "ZSTD", "cleanup.policy": "delete, Compact", "retention.ms": "60_000"}
     config |= {"preallocate": "FALSE", "message.timestamp.type": "LogAppendTime", "segment.ms": "+5000"}
-    with brokers.watch() as watched:
+    with pytest.raises(AssertionError, match="no client wrote or read"), brokers.watch() as watched:
         admin.create_topics([NewTopic("spelled", 1, config=config)])["spelled"].result()
     assert [str(warning).rpartition("the value ")[2] for warning in watched.warnings] == [
         "ZSTD; write zstd",

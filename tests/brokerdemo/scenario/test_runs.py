@@ -90,12 +90,14 @@ def no_cluster_left() -> bool:
 def test_a_passed_run_writes_all_results_and_its_seed_reproduces_it(home: Path, call: Call) -> None:
     body = """\
 cluster.metric('roll', cluster.random.randrange(10**9) * 10 + cluster.controller)
-async with cluster.watch():  # fails unless the runner has enabled the request logs
-    fault = await cluster.kill('controller')
-    r = await cluster.recovered(fault, within='5s')
-    cluster.metric('mine', r.serving_ms)
-    await cluster.mark('half')
-    await cluster.restart(fault.target)"""
+import pytest
+with pytest.raises(AssertionError, match='no client wrote or read'):
+    async with cluster.watch():  # fails in another way unless the runner has enabled the request logs
+        fault = await cluster.kill('controller')
+        r = await cluster.recovered(fault, within='5s')
+        cluster.metric('mine', r.serving_ms)
+        await cluster.mark('half')
+        await cluster.restart(fault.target)"""
     file = write(
         home,
         "good",

@@ -48,5 +48,5 @@ async def _absences(cluster: Cluster) -> list[str]:
     return [
         why
         for fault, why in cluster._absent_clients.values()
-        if any(latest_ns.get(end, 0) < fault["t_ns"] for end in filter(is_one_client, fault.get("peers", ())))
+        if any(latest_ns.get(str(end), 0) < fault["t_ns"] for end in filter(is_one_client, fault.get("peers", ())))
     ]

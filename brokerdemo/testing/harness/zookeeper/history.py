@@ -137,17 +137,25 @@ def operations_of(request: object) -> list[Operation]:
 
 
 class History:
-    """Records what the proxy sees, and derives from it the live sessions with their ephemeral znodes."""
+    """Records what the proxy sees, and derives from it the live sessions with their watches and ephemeral znodes."""
 
     def __init__(self) -> None:
         self.steps: list[Step] = []
         self.calls: defaultdict[str, list[Call]] = defaultdict(list)
         """The requests of each program that were forwarded to the server."""
+        self.watch_events = Counter[str]()
+        """The number of watch events that each program has received."""
         self.sessions: dict[int, Session] = {}
         self._ephemerals: dict[str, tuple[int, Operation]] = {}
+        self._watches: defaultdict[int, set[tuple[str, str]]] = defaultdict(set)
+        """The watches of each session, as (path, kind). The kind is `data`, `children` or `persistent`."""
         self._excerpt_start = 0
 
     # --- queries for checks
+
+    def watched_by(self, program: str) -> set[str]:
+        """Return the paths on which a program has a watch that has not fired."""
+        return {path for session in self.sessions_of(program) for path, _kind in self._watches[session]}
 
     def ephemerals_of(self, program: str) -> set[Operation]:
         """Return the create operations of the ephemeral znodes that a program currently owns."""
@@ -172,7 +180,7 @@ class History:
         self.steps.append(call.step)
 
     def replied(self, call: Call, opcode: int, error_code: int, body: bytes) -> None:
-        """Record the reply to a call, and its effect on ephemeral znodes."""
+        """Record the reply to a call, and its effect on watches and ephemeral znodes."""
         results: list[object] = [None] * len(call.operations)
         if error_code:
             results[0] = errors.from_code(error_code)
@@ -185,11 +193,14 @@ class History:
         error = next((result for result in results if isinstance(result, errors.KeeperError)), None)
         call.error = type(error).__name__.removesuffix("Error") if error else ""
         call.step.result = call.error or call.step.result
-        if not error:
+        # `exists` is the only request that sets its watch on a missing znode.
+        watches_missing_znode = opcode == opcodes.EXISTS and isinstance(error, errors.NoNodeError)
+        if not error or watches_missing_znode:
             for operation, result in zip(call.operations, results, strict=True):
                 self._apply(call, operation, result[0] if isinstance(result, tuple) else result)
 
     def _apply(self, call: Call, operation: Operation, created: object) -> None:
+        watches = self._watches[call.session]
         if operation.verb == "create":
             if operation.sequence:
                 call.step.result = str(created).removeprefix(operation.path)
@@ -198,10 +209,21 @@ class History:
                 self._ephemerals[operation.path] = call.session, operation
         elif operation.verb == "delete":
             self._ephemerals.pop(operation.path, None)
+        elif operation.verb == "watch":
+            watches.add((operation.path, "persistent"))
+        elif operation.verb == "unwatch":
+            watches -= {watch for watch in watches if watch[0] == operation.path}
+        elif operation.watch:
+            watches.add((operation.path, "children" if operation.verb == "children" else "data"))
 
-    def notified(self, program: str, event: replies.WatcherEvent) -> None:
-        """Record a watch event."""
+    def notified(self, program: str, session: int, event: replies.WatcherEvent) -> None:
+        """Record a watch event, and remove the one-shot watches that it triggered."""
+        self.watch_events[program] += 1
         self.add(SERVER, program, f"event: {event.path} {_EVENTS.get(event.type, 'changed')}")
+        if event.type != opcodes.EVENT_CHILDREN_CHANGED:
+            self._watches[session].discard((event.path, "data"))
+        if event.type in (opcodes.EVENT_CHILDREN_CHANGED, opcodes.EVENT_DELETED):
+            self._watches[session].discard((event.path, "children"))
 
     # --- the excerpt for the sequence diagram
 

@@ -427,7 +427,7 @@ class _Connection:
             return None
         header, start = replies.decode_header(reply, LENGTH_BYTES, len(reply))
         if header.xid == opcodes.XID_NOTIFICATION:
-            self._history.notified(self._program, replies.decode_event(reply, start, len(reply)))
+            self._history.notified(self._program, self.session, replies.decode_event(reply, start, len(reply)))
         if header.xid not in self._unanswered:
             return None
         call, opcode = self._unanswered.pop(header.xid)

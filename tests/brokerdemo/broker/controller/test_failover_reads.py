@@ -22,7 +22,9 @@ async def reads(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> list[int]:
     await cluster.up(2, 3, 4)
     await cluster.topic("t", (1, 2, 3), (2, 3, 1))
     for running in cluster.brokers.values():
-        assert await running.broker.metadata.until(lambda r=running: r.broker.metadata.topics["t"].led, 20)
+        assert await running.broker.metadata.until(
+            lambda m=running.broker.metadata: "t" in m.topics and m.topics["t"].led, 20
+        )
     await until_idle(cluster)
     positions, read_workers = list[int](), ControllerContext.read_workers
 
