@@ -47,7 +47,7 @@ class _NeedsControl(Exception):
 
 
 class _Useless(Exception):
-    """Raised with the reason why the controls decide nothing."""
+    """Raised if the runs without faults cannot be compared with the judged run. The message says why."""
 
 
 class Weighing:

@@ -11,7 +11,6 @@ from tests.brokerdemo.cli.lecture import up
 pytestmark = pytest.mark.processes
 
 
-@pytest.mark.long
 def test_a_lost_commit_marker_is_a_loss(run, cli):
     status = up(run, "-n 3 --load 0 --topic demo:1:2 --set min.insync.replicas=1 --set reassign.delay.ms=-1")
     leader, follower = status["topics"][0]["partitions"][0]["replicas"]

@@ -82,7 +82,7 @@ def test_a_pass_states_the_outage_that_it_accepts():
 @scenario(brokers=1, session_timeout="8s", topics={"a": (1, 1)}, thresholds={"writable_ms": "max<1000"})
 async def leaves_a_pause_behind(cluster):
     async with cluster.cut(1, "clients") as fault:
-        await trio.sleep(0.15)
+        await trio.sleep(0.15)  # the length of the cut
     await cluster.writable(fault)
     await cluster.pause(1)
 

@@ -24,7 +24,10 @@ A command that does not need the program finishes within this time, even if it h
 
 
 class FeedCommand:
-    """Offers the records that `run` has been fed. `offer` is a result of `ServiceRunner.feed`."""
+    """Calls the user's feed command for each input of a run, until it accepts that input.
+
+    `offer` makes one call for the input with an index, and returns why it was refused, or an empty string.
+    """
 
     def __init__(
         self, run: Run, offer: Callable[[int], Awaitable[str]], copies: RunFiles, read_requests: Callable[[], None]

@@ -70,6 +70,13 @@ def test_the_verdict_says_how_the_program_failed_and_in_which_faults(names, reas
     assert on_failures([OUTCOMES[name] for name in names.split()]) == reason
 
 
+def test_the_report_counts_all_lost_records_and_lists_ten():
+    clients = Clients()
+    clients.write("invoices", *range(11), acks=1, stored=False, took_ms=49)
+    report = Outcome("kill", clients.findings(), activity=clients.activity).as_json()
+    assert (report["gone"], len(report["gone_records"]), report["longest_wait_ms"]) == (11, 10, 100)
+
+
 def test_the_report_counts_each_kind_of_loss():
     clients = Clients()
     clients.expect()

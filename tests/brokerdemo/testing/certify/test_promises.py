@@ -110,7 +110,7 @@ class Retries(Shop):
             self.queue, self.done = [], 0
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.retry)
-            await trio.sleep(0.01)
+            await trio.sleep(0.01)  # in simulated time, so that the retry topic is read first
             await super().work()
 
     def write(self, orders):
@@ -135,7 +135,7 @@ class Retries(Shop):
                 self.bill(due)
                 self.done += len(due)
                 cluster.ask("OffsetCommit", group="billing", committed=[{**retries, "offset": self.done}])
-            await trio.sleep(0.25)
+            await trio.sleep(0.25)  # the poll interval of this service
 
 
 class Requeues(Shop):
