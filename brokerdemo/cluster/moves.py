@@ -3,7 +3,7 @@
 Any Kafka client can begin a move, and so can the controller. It is therefore recognised by the changes of partitions.
 """
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from itertools import count
 from math import inf
 from typing import Final
@@ -13,8 +13,9 @@ import trio
 from brokerdemo.cluster.background import Background
 from brokerdemo.cluster.processes.broker_processes import LocalBrokers
 from brokerdemo.cluster.stops import began_event
-from brokerdemo.common.event_types import Action, AssignmentPlanned, BaseEvent, is_a
+from brokerdemo.common.event_types import Action, AssignmentPlanned, BaseEvent, MoveEnded, is_a
 from brokerdemo.common.internal_topics import PROBER_TOPIC
+from brokerdemo.common.topic_partition import TopicPartition
 from brokerdemo.observe.model.cluster_model import PARTITION_EVENTS, Update
 from brokerdemo.observe.model.entities import BrokerChange, Change, Partition, PartitionChange, Process
 from brokerdemo.observe.model.outages import LATE_NS
@@ -43,6 +44,8 @@ class Moves:
         """The brokers that were added to the running cluster, and have not received their share yet."""
         self._is_requested = False
         """True if the controller has planned moves that a user has asked for, and has yet to write them."""
+        self._originals: dict[TopicPartition, tuple[int, ...]] = {}
+        """The earlier replicas of the partitions that the latest move has begun to copy."""
         self._planned: set[str] = set()
         """The partitions whose moves the controller has planned, and has yet to write."""
 
@@ -63,6 +66,8 @@ class Moves:
                     self._note(action, event["t_ns"])
                 elif event["t_ns"] > self._changed_ns and change.is_takeover:
                     self._changed_ns = event["t_ns"]
+                if change.before and _adds_replicas(change):
+                    self._originals.setdefault(change.key, change.before.original or change.before.replicas)
             elif isinstance(change, BrokerChange) and change.before is None:
                 self._new_brokers.add(change.broker)
 
@@ -102,10 +107,10 @@ class Moves:
         if is_requested or self._model.incident:
             began = began_event(self._brokers, next(self._ids), "drain" if drained else action, drained, t_ns)
             self._log.emit(began | {"is_sequel": not is_requested})
-            self._latest = self._model.stop(began["stop"])
-            self._nursery.start_soon(self._report_end, self._latest)
+            self._latest, self._originals = self._model.stop(began["stop"]), {}
+            self._nursery.start_soon(self._report_end, self._latest, self._originals)
 
-    async def _report_end(self, move: Stop) -> None:
+    async def _report_end(self, move: Stop, originals: Mapping[TopicPartition, tuple[int, ...]]) -> None:
         state = self._model.state
         quiet_s = REASSIGNMENT_QUIET_S if move.began["action"] == "reassign" and not move.is_sequel else QUIET_S
         while _is_in_progress(move) and not self._brokers.stopping:
@@ -114,7 +119,11 @@ class Moves:
             if any(_is_changing(partition, state) for partition in state.partitions.values()):
                 await self._log.wait_change(seq)
             elif changed_ns == self._changed_ns:
-                self._log.emit({"event": "move_ended", "stop": move.id, "t_ns": changed_ns})
+                ended = MoveEnded(event="move_ended", stop=move.id, t_ns=changed_ns)
+                are_undone = [set(state.partition(key).replicas) <= set(old) for key, old in originals.items()]
+                if any(are_undone):
+                    ended["outcome"] = "cancelled" if all(are_undone) else "partly cancelled"
+                self._log.emit(ended)
 
 
 def _is_in_progress(move: Stop) -> bool:

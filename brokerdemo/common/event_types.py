@@ -430,6 +430,8 @@ class MoveEnded(Attributable):
 
     event: Literal["move_ended"]
     stop: str
+    outcome: NotRequired[Literal["cancelled", "partly cancelled"]]
+    """Present if all or some of the partitions that began to move have their earlier replicas again, or are deleted."""
 
 
 class BrokerContinued(OfBroker):

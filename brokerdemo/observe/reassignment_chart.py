@@ -26,6 +26,8 @@ def charts_of(reassignments: Sequence[Reassignment], t0_ns: int) -> list[list[St
             "deleted": moves["removed_ns"],
             "leaders": moves["leaders_ns"],
         }
+        if moves["cancelled"] and not moves["destinations"]:
+            ends_ns = {"delay": moves["began_ns"], "cancelled": moves["removed_ns"]}
         stages = []
         for name, end_ns in ends_ns.items():
             end_ms = None if end_ns is None else max(start_ms, (end_ns - t0_ns) / NS_PER_MS)
@@ -44,6 +46,8 @@ def _reached(name: str, moves: Reassignment) -> str:
         case "copied" if moves["copied"]:
             size = "the logs" if moves["copied_bytes"] is None else readable_bytes(moves["copied_bytes"])
             return f"{size} to {processes_name(moves['destinations'])}"
+        case "cancelled":
+            return "no new replica is kept"
         case "in_sync" if moves["cancelled"]:
             return f"{moves['copied']} joined, {moves['cancelled']} cancelled or replaced"
         case "in_sync":

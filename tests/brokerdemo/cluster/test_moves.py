@@ -122,18 +122,19 @@ async def test_a_second_plan_leaves_the_report_of_the_first_unchanged(has_dead_b
 
 
 @pytest.mark.parametrize(
-    ("kept", "in_sync", "deleted"),
-    [([1, 2, 3], "0 joined, 2 cancelled", "none"), ([1, 2, 4], "1 joined, 1 cancelled", "some replicas on broker 3 ")],
+    ("kept", "rows"),
+    [
+        ([1, 2, 3], r"moves begin: 2 replicas \+1.00 s CANCELLED \S+ no new replica is kept"),
+        ([1, 2, 4], r"IN SYNC \S+ 1 joined, 1 cancelled or replaced .* DELETED \S+ some replicas on broker 3 "),
+    ],
 )
-async def test_the_chart_counts_cancelled_moves_and_deletes_only_old_replicas(
-    kept, in_sync, deleted, cluster, autojump_clock
-):
+async def test_the_chart_counts_cancelled_moves_and_deletes_only_old_replicas(kept, rows, cluster, autojump_clock):
     cluster.read(0, [1, 4, 5, 2, 3], [4, 5], [2, 3])
     cluster.set_isr(1_000, kept)
     cluster.assign(1_000, kept)
     cluster.add(1_000, "replica_moves_finished", 4, partitions=["t/0"])
     await cluster.moves()
-    assert re.search(rf"IN SYNC \S+ {in_sync} or replaced .* DELETED \S+ {deleted}", cluster.timeline("m1"))
+    assert re.search(rows, cluster.timeline("m1"))
     assert event_line.sentence(cluster.events[-1]) == "the reassignment of t/0 has ended"
 
 
@@ -154,3 +155,22 @@ async def test_a_replica_that_is_being_added_is_not_under_replicated(isr, laggin
     state = cluster.model.state
     assert [condition.brokers for condition in under_replicated(state)] == lagging
     assert health.degraded([state.partitions["t", 0].to_json(0)]) == (len(lagging), 0)
+
+
+@pytest.mark.parametrize(
+    ("of_t", "of_u", "outcome"),
+    [([1, 2, 3], [1, 2], "cancelled"), ([1, 2, 3], [1, 4], "partly cancelled"), ([1, 2, 4], [1, 4], None)],
+)
+async def test_the_end_of_a_move_says_whether_it_was_cancelled(of_t, of_u, outcome, cluster, autojump_clock):
+    events = []
+    cluster.log.listeners.append(lambda event, _update: events.append(event))
+    cluster.assign(-100, [1, 2], topic="u")
+    cluster.read(0, [1, 2, 4, 3], [4], [3])
+    cluster.assign(0, [1, 4, 2], topic="u")
+    await cluster.moves()
+    cluster.assign(15_000, of_t)
+    cluster.assign(15_000, of_u, topic="u")
+    await cluster.moves()
+    assert [event.get("outcome") for event in events if event["event"] == "move_ended"] == [outcome]
+    timeline = cluster.timeline("m1")
+    assert ("CANCELLED" in timeline, "COPIED" in timeline) == (outcome == "cancelled", outcome != "cancelled")

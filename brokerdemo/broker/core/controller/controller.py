@@ -41,7 +41,7 @@ from brokerdemo.broker.core.controller.model import (
 )
 from brokerdemo.broker.core.controller.moves.decision import Moves, earliest
 from brokerdemo.broker.core.controller.moves.planner import MovePlanner
-from brokerdemo.broker.core.controller.moves.writes import move_steps
+from brokerdemo.broker.core.controller.moves.writes import begun_by, move_steps
 from brokerdemo.broker.core.controller.replica_moves import BrokerReplacement
 from brokerdemo.broker.core.controller.resting_topics import RestingTopics
 from brokerdemo.broker.znodes import NO_LEADER, ElectionRequest, PartitionState, ReplicaAssignment, TopicRequest
@@ -177,7 +177,7 @@ class Controller:
 
         writes = self._writes(view, topics, reassignment.moves, now_ms)
         if any(step.is_reported for step in writes.steps):
-            facts.append(self._planned(writes.steps, reassignment.moves))
+            facts.append(self._planned(view, writes.steps, reassignment.moves))
         return Plan(tuple(facts), self._multis(view, topics, writes, shares), writes.elections.has_more)
 
     def elect(self, view: ControllerView, now_ms: int) -> Plan:
@@ -187,7 +187,7 @@ class Controller:
         facts += self.replacement.plan(view, topics, now_ms).facts  # a lost broker's delay begins, and is announced
         elected = self._elections(view, topics, now_ms)
         if any(step.is_reported for step in elected.steps):
-            facts.append(self._planned(elected.steps, Moves()))
+            facts.append(self._planned(view, elected.steps, Moves()))
         multis = self._fenced(view, elected.urgent) + self._fenced(view, elected.others)
         return Plan(tuple(facts), multis, elected.has_more)
 
@@ -220,7 +220,7 @@ class Controller:
     def _fenced(self, view: ControllerView, steps: list[Step]) -> tuple[Multi, ...]:
         return bundle(steps, controller_epoch=self.controller_epoch, master_epoch_version=view.master_epoch_version)
 
-    def _planned(self, steps: list[Step], moves: Moves) -> Fact:
+    def _planned(self, view: ControllerView, steps: list[Step], moves: Moves) -> Fact:
         """Return the event that announces a plan's writes."""
         planned: AssignmentPlanned = {
             "event": "assignment_planned",
@@ -230,7 +230,8 @@ class Controller:
             "partitions": names(_partitions_of(steps)),
         }
         if moves.copies_replicas:
-            moving = names(moves.plan.assignments)
+            # A partition that only gets another order does not move, and no event will say that it has finished.
+            moving = names(key for key, assignment in begun_by(moves, view).items() if assignment.moving)
             planned |= {"reason": moves.reason, "brokers": sorted(moves.brokers), "moving": moving}
         return planned
 

@@ -29,9 +29,8 @@ def move_steps(
     partitions `handing_over`. The moves of the latter finish in a later plan.
     """
     begun_by_topic: dict[str, dict[int, ReplicaAssignment]] = {}
-    for (name, partition), target in moves.plan.assignments.items():
-        assignment = view.topics[name].topic.partitions[partition]
-        begun_by_topic.setdefault(name, {})[partition] = replica_moves.begin(assignment, target)
+    for (name, partition), assignment in begun_by(moves, view).items():
+        begun_by_topic.setdefault(name, {})[partition] = assignment
 
     live = view.live
     for name in sorted({*topics, *begun_by_topic, *moves.by_hand}):
@@ -59,6 +58,14 @@ def move_steps(
 
     if view.reassign is not None:
         yield Step((Delete(znodes.REASSIGN_PARTITIONS),))
+
+
+def begun_by(moves: Moves, view: ControllerView) -> dict[PartitionKey, ReplicaAssignment]:
+    """Return the assignments with which the `moves` begin."""
+    return {
+        (name, partition): replica_moves.begin(view.topics[name].topic.partitions[partition], target)
+        for (name, partition), target in moves.plan.assignments.items()
+    }
 
 
 def _complete_moves(

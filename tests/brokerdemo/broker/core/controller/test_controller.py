@@ -663,3 +663,12 @@ def test_a_topic_that_was_created_during_an_outage_grows_as_brokers_return(is_re
     settle(tree, controller, version, ControllerSettings())
     assert [len(state.isr) for state in tree.states("t").values()] == [factor, factor]
     assert tree.topic("t").grows_to == 0
+
+
+def test_a_plan_announces_as_moving_only_the_partitions_that_will_finish_a_move() -> None:
+    lists = [(1, 2, 3), (1, 2, 3), (1, 2, 4)]
+    tree, controller, version = cluster(4, Topic("id", dict(enumerate(map(ReplicaAssignment, lists)))))
+    tree.stop(4)
+    plans = run_until_idle(tree, controller, version, 0, ControllerSettings(reassign_delay_ms=0))
+    assert {assignment.target[0] for assignment in tree.topic("t").partitions.values()} == {1, 2, 3}
+    assert [planned["moving"] for planned in facts(plans, "assignment_planned") if "moving" in planned] == [["t/2"]]
