@@ -4,10 +4,13 @@ No list of words can find every secret, so this module knows only what is safe t
 value that is a number or a word where a setting of ours expects one.
 """
 
+import json
 import os
 import re
+import shlex
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import pairwise
+from urllib.parse import quote
 
 OPTION, VARIABLE = "--show-secrets", "BROKERDEMO_SHOW_SECRETS"
 HIDDEN = "[hidden]"
@@ -15,8 +18,8 @@ HIDDEN = "[hidden]"
 HIDDEN_VALUE = "***"
 """Stands for the value of a setting."""
 
-_SHORTEST_SECRET = 6
-"""A shorter argument, such as `kafka`, is not hidden in a command's output. There it is probably an ordinary word."""
+SHORTEST_GUESS = 6
+"""A shorter value, such as `kafka`, is probably an ordinary word. It is hidden only if it is named like a secret."""
 _ASSIGNMENT = r"""\w+=(?:[^\s'"\\`;&|()<>{]|'[^']*'|"[^"\\`({]*")*\s+"""
 _PROGRAM = re.compile(rf"\s*(?:env\s+)?(?:{_ASSIGNMENT})*(?P<program>[\w./~][\w./+-]*)(?=[\s;&|]|$)")
 _ONLY_PLACEHOLDERS = re.compile(r"\s*[\w./~+-]+( +\{(broker|bootstrap|zookeeper|destination)\})*\s*")
@@ -25,7 +28,14 @@ _COLOUR = re.compile(r"\x1b\[[0-9;]*m")
 _WORD = re.compile(r"""[^\s'"`;&|()<>\\]+""")
 _QUOTED_VALUE = re.compile(r"""(?:=|\s-[\w-]+\s+)(['"])(?P<value>.*?)\1""")
 _NAME_OR_ADDRESS = re.compile(r"\$.*|[\w.-]+\.[a-z]{1,5}|(,?(localhost|[\d.]+):\d+)+")
-_NAME_OF_SECRET = re.compile(r"PASS|_PWD|SECRET|TOKEN|CREDENTIAL|_KEY$", re.IGNORECASE)
+_NAME_OF_SECRET = re.compile(
+    r"pas+w|pwd|passphrase|passcode|secret|credential|jaas|token(?!iz|s)|key$|((?<!by)pass|pw|auth)(?![a-z])",
+    re.IGNORECASE,
+)
+_NAME_OF_PLACE = re.compile(r"^(OLD)?PWD$|(?i:[\W_](file|path|dir|location|sock)$)")
+_NAME = re.compile(r"""(?<![\w.-])(?P<name>[\w.-]+)["']?\s*[=:]\s*""")
+_VALUE = re.compile(r"""(["'])(?P<quoted>.*?)\1|(?P<bare>[^\s&;,}]*)""")
+_PASSWORD_IN_URL = re.compile(r"://[^\s/:]*:(\S+)@")
 _PASSWORD_IN_WORD = re.compile(r"(?<=:)[^:/]+(?=@[^@]*$)|(?<=:)[^:/@]+$")  # https://ann:x@host, ann:x
 
 
@@ -60,29 +70,76 @@ def may_repeat(arguments: Sequence[str]) -> bool:
 
 
 def shown_output(output: str, command: str, secrets: Iterable[str] = ()) -> str:
-    """Return what a command has printed, without colours and the values that it was given.
+    """Return what a command has printed, without colours, the values that it was given, and further `secrets`."""
+    return without({*secrets, *secrets_of(command, os.environ)}, output)
 
-    Those are the values of its options, of its assignments and of the variables that it names, and whatever is not
-    plain in its other arguments and in the environment. File names and addresses stay. `secrets` are hidden too.
+
+def secrets_of(command: str, environment: Mapping[str, str]) -> set[str]:
+    """Return the values that the output of a command must not show.
+
+    Those are all that are named like secrets. Of the others, they are the values of its options, of its assignments
+    and of the variables that it names, and whatever is not plain in its other arguments and in the environment, except
+    for short words, file names and addresses.
     """
-    output = _COLOUR.sub("", output)  # its last letter would also join a secret that follows it
-    if shows_secrets():
-        return output
-    candidates = set(_values_in(command))
-    candidates |= {os.environ.get(name, "") for name in re.findall(r"\$\{?(\w+)", command)}
-    candidates |= {part for value in os.environ.values() if _WORD.fullmatch(value) for part in _unusual_parts(value)}
-    hidden = {*secrets, *secrets_in(os.environ)} | {text for text in candidates if not _is_file_or_address(text)}
-    for text in sorted((text for text in hidden if len(text) >= _SHORTEST_SECRET), key=len, reverse=True):
-        if text in output:
-            pattern = rf"(?<![A-Za-z]){re.escape(text)}(?![A-Za-z])" if text.isalpha() else re.escape(text)
-            output = re.sub(pattern, HIDDEN, output)
-    return output
+    named = {*_named_secrets(command)}
+    named |= {environment.get(name, "") for name in _variables_in(" ".join(named))}
+    for name, value in environment.items():
+        named |= {value} if _is_name_of_secret(name) else {*_named_secrets(value)}
+    guessed = {*_values_in(command)} | {environment.get(name, "") for name in _variables_in(command)}
+    guessed |= {part for value in environment.values() if _WORD.fullmatch(value) for part in _unusual_parts(value)}
+    return named | {text for text in guessed if len(text) >= SHORTEST_GUESS and not _is_file_or_address(text)}
 
 
-def secrets_in(environment: Mapping[str, str]) -> list[str]:
-    """Return the values of the variables that are named like secrets. Such a value may be a plain word."""
-    named = (value for name, value in environment.items() if _NAME_OF_SECRET.search(name))
-    return [value for value in named if not os.path.isfile(value)]
+def without(secrets: Iterable[str], text: str) -> str:
+    """Return a text without colours and secrets, even if they are quoted as in Python, JSON or a URL."""
+    text = _COLOUR.sub("", text)  # its last letter would also join a secret that follows it
+    found = {form for secret in secrets for form in _forms(secret) if form.strip() and form in text}
+    if shows_secrets() or not found:
+        return text
+    return re.sub("|".join(map(_pattern, sorted(found, key=len, reverse=True))), HIDDEN, text)
+
+
+def _forms(secret: str) -> list[str]:
+    quoted = repr(secret)[1:-1], json.dumps(secret)[1:-1], quote(os.fsencode(secret), safe="")
+    return [secret, *quoted, *secret.splitlines()]
+
+
+def _pattern(secret: str) -> str:
+    """Match a word or a number only as a whole, or after the `\\n` of a quoted text. Match others anywhere."""
+    if secret.isalpha():
+        return rf"(?:(?<![A-Za-z])|(?<=\\[nrt])){re.escape(secret)}(?![A-Za-z])"
+    return rf"(?<!\d)(?<!\d\.){secret}(?!\.?\d)" if secret.isdigit() else re.escape(secret)
+
+
+def _is_name_of_secret(name: str) -> bool:
+    """Return True for `--api-key` or `DB_PASSWORD`, and False for `DB_PASSWORD_FILE`."""
+    return bool(_NAME_OF_SECRET.search(name)) and not _NAME_OF_PLACE.search(name) and name != VARIABLE
+
+
+def _named_secrets(text: str) -> Iterator[str]:
+    """Yield the values that are named like secrets, as in `--token x`, `PASSWORD=x`, `{"key": "x"}` and `//ann:x@`."""
+    yield from _PASSWORD_IN_URL.findall(text)
+    for match in _NAME.finditer(text):
+        if _is_name_of_secret(match["name"]) and (value := _VALUE.match(text, match.end())):
+            yield from (value["quoted"] or value["bare"] or "", text[match.end() :].strip("'\""))
+    for before, word in pairwise(["", *_shell_words(text)]):
+        if re.fullmatch(r"-[\w.-]+", before) and _is_name_of_secret(before) and not word.startswith("--"):
+            yield word
+        if word != text:  # a quoted word may be another command
+            yield from _named_secrets(word)
+
+
+def _shell_words(text: str) -> list[str]:
+    words = shlex.shlex(text, posix=True, punctuation_chars=True)
+    words.whitespace_split, words.commenters = True, ""
+    try:
+        return list(words)
+    except ValueError:  # an open quote
+        return text.split()
+
+
+def _variables_in(command: str) -> list[str]:
+    return re.findall(r"\$\{?(\w+)", command)
 
 
 def tokens_in(text: str) -> list[str]:

@@ -17,6 +17,7 @@ from brokerdemo.cluster.external.requirements import START_OPTIONS
 from brokerdemo.cluster.up_options import by_precedence, parse_load
 from brokerdemo.common.durations import parse_ms
 from brokerdemo.common.errors import ClusterError
+from brokerdemo.common.redaction import secrets_of
 from brokerdemo.common.visible_text import visible_lines
 from brokerdemo.pytest_plugin import summary
 from brokerdemo.pytest_plugin.session import external_options
@@ -25,15 +26,17 @@ from brokerdemo.testing.certify.options import for_service
 from brokerdemo.testing.certify.report import Certified, Report
 from brokerdemo.testing.harness.control.cluster_arguments import options_of
 from brokerdemo.testing.harness.control.cluster_spec import ClusterSpec
-from brokerdemo.testing.harness.fixtures.evidence_folder import folder_for
+from brokerdemo.testing.harness.fixtures.evidence_folder import folder_for, keep_output
 from brokerdemo.testing.harness.fixtures.synchronous_cluster import Brokers
 from brokerdemo.testing.harness.programs.feed import Feed
+from brokerdemo.testing.harness.programs.program import client_access
 from brokerdemo.testing.harness.programs.run_variables import PORT_VARIABLE, RunVariables
 from brokerdemo.testing.harness.programs.service_options import DrivenOptions, refuse_unknown
 from brokerdemo.testing.harness.programs.service_spec import ServiceSpec
 from brokerdemo.testing.judge.verdict import Verdict
 
 _DEFAULTS = {"n": 3, "like_kafka": True, "topics": {}}
+_OWN_LOGS = ("events.ndjson", "requests.ndjson")
 type Records = str | Sequence[str] | os.PathLike[str]
 
 
@@ -135,15 +138,18 @@ class Certify:
         options, trouble = report.options, ""
         initial_topics = () if options.cluster.lacks(START_OPTIONS) else options.service.topics
         topics = {topic.name: (topic.partitions, topic.rf) for topic in initial_topics}
+        given = options.command, options.service.deliver, options.service.check
+        commands = [command for command in given if isinstance(command, str)]
         _show(report.opening())
         with self._new_cluster({**shape, "topics": topics}) as brokers:
             self.bootstrap = brokers.bootstrap
+            secrets = secrets_of(" ; ".join(commands), os.environ | client_access(brokers.aio)[1])
             try:
                 certify_on(brokers.aio, options, report.directory, report.outcomes.append, self._variables, _show)
             except ClusterError as error:
                 trouble = str(error)
         if trouble or report.verdict is not Verdict.PASSED:
-            report = replace(report, directory=self._keep(report.directory))
+            report = replace(report, directory=self._keep(report.directory, secrets))
             lines = [f"not judged: {trouble}", *_table(report)] if trouble else _headed_by_verdict(report)
             pytest.fail(visible_lines("\n".join(lines)), pytrace=False)
         print(visible_lines("\n".join(_headed_by_verdict(report))))
@@ -154,12 +160,19 @@ class Certify:
         summary.add(self._item.config, *(f"warning: {self._item.nodeid}: {remark}" for remark in remarks))
         return result
 
-    def _keep(self, directory: Path) -> Path:
+    def _keep(self, directory: Path, secrets: set[str]) -> Path:
         """Copy the files of a failed run to the test's folder in `--brokers-report`, and return where they are."""
+
+        def copy(file: str, to: str) -> None:
+            if Path(file).name in _OWN_LOGS:
+                shutil.copyfile(file, to)
+            else:
+                keep_output(Path(file), Path(to), secrets)
+
         config = self._item.config
         try:
             folder = folder_for(self._item.nodeid, config.rootpath / config.getoption("--brokers-report"))
-            return Path(shutil.copytree(directory, folder / "certify", dirs_exist_ok=True))
+            return Path(shutil.copytree(directory, folder / "certify", copy_function=copy, dirs_exist_ok=True))
         except OSError:
             return directory
 

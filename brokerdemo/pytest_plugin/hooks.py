@@ -1,5 +1,6 @@
 """The plugin's hooks: they collect `scenarios/` as tests, skip impossible tests, and add diagnostics to failed ones."""
 
+import os
 from collections.abc import Callable, Generator
 from pathlib import Path
 
@@ -11,6 +12,7 @@ from brokerdemo.pytest_plugin import on_demand, summary
 from brokerdemo.pytest_plugin.requested_by_name import has_cluster
 from brokerdemo.pytest_plugin.session import ACCEPTED, IN_USE, VARIANT, ZOOKEEPER_IN_USE
 from brokerdemo.testing.harness.observation import idle_calls
+lazy from brokerdemo.common.redaction import secrets_of, without
 
 # --- scenarios as tests
 
@@ -75,17 +77,17 @@ def pytest_runtest_makereport(
         if cluster is not None:
             del item.stash[IN_USE]
         return report
-    if report.failed and (zookeeper := item.stash.get(ZOOKEEPER_IN_USE, None)) is not None:
-        _add_report(
-            item, report, "zookeeper", lambda test, reports: zookeeper._explain(test, report.longreprtext, reports)
-        )
     if cluster is None and has_cluster(item, "session_brokers"):
         cluster = item.session.stash.get(IN_USE, None)
+
+    def failure() -> str:
+        return without(cluster.secrets() if cluster else secrets_of("", os.environ), report.longreprtext)
+
+    if report.failed and (zookeeper := item.stash.get(ZOOKEEPER_IN_USE, None)) is not None:
+        _add_report(item, report, "zookeeper", lambda test, reports: zookeeper._explain(test, failure(), reports))
     if report.failed and cluster is not None:
         kept = f"\n{summary.kept(cluster.brokers.name)}" if item.config.getoption("--brokers-keep") else ""
-        _add_report(
-            item, report, "brokers", lambda test, reports: cluster.explain(test, reports, report.longreprtext), kept
-        )
+        _add_report(item, report, "brokers", lambda test, reports: cluster.explain(test, reports, failure()), kept)
     return report
 
 

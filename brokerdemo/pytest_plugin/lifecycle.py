@@ -1,6 +1,7 @@
 """`Lifecycle`: what the plugin does to a cluster before and after each test. Tests see only its `Brokers`."""
 
 import gc
+import os
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -11,12 +12,14 @@ import trio
 
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.common.errors import ClusterError
+from brokerdemo.common.redaction import secrets_of
 from brokerdemo.kafka.client.undo import Journal, Snapshot
 from brokerdemo.testing.harness.clients.watch import WatchStart
 from brokerdemo.testing.harness.control import isolation, unmet
 from brokerdemo.testing.harness.fixtures import failure_report
 from brokerdemo.testing.harness.fixtures.synchronous_cluster import Brokers
 from brokerdemo.testing.harness.fixtures.synchronous_cluster import __tracebackhide__ as __tracebackhide__
+from brokerdemo.testing.harness.programs.program import client_access
 from coordination.exception_groups import first_leaf
 
 SERVICE_STOPS_WITHIN = "5s"
@@ -109,6 +112,11 @@ class Lifecycle:
             found = self._run(unmet.findings, self._aio, self.test_start.seq)
             return [(name, sentence) for name, sentence in found if name not in accepted]
         return []
+
+    def secrets(self) -> set[str]:
+        """Return the values that a report must not show: those of the environment, the login and the services."""
+        of_services = (service._secrets for service in self.brokers.services)
+        return secrets_of("", os.environ | client_access(self._aio)[1]).union(*of_services)
 
     def explain(self, test: str, reports: Path, failure: str = "") -> str:
         """Mark the test as failed, and return the `brokers` section of its report.

@@ -105,7 +105,8 @@ class ExternalOptions:
 
     def _shown_output(self, name: str, output: str) -> str:
         """Return what may be shown of a command's output. A drill's record is for a ticket, so this hides much."""
-        secrets = [*os.environ.values(), self.login.password, *redaction.tokens_in(output)]
+        variables = (value for value in os.environ.values() if len(value) >= redaction.SHORTEST_GUESS)
+        secrets = [*variables, self.login.password, *redaction.tokens_in(output)]
         return redaction.shown_output(output, getattr(self, name), secrets)
 
     async def run(self, name: str, broker: int) -> trio.abc.ReceiveStream | None:

@@ -1,5 +1,7 @@
 """What outputs and files show of a user's commands and settings, with and without `--show-secrets`."""
 
+import json
+import shlex
 import sys
 
 import pytest
@@ -67,6 +69,46 @@ def test_the_output_of_a_command_lacks_the_values_that_it_was_given(command, sec
     monkeypatch.setenv("UNNAMED", "sw0rdfish-2")
     monkeypatch.setenv("PGPASSWORD", "marlinfish")
     assert shown_output(f"login with {secret} failed", command) == "login with [hidden] failed"
+
+
+@pytest.mark.parametrize(
+    "secret", ["x7Kq2", "a", "7", "Tr0ub4dor.ok", "/usr", "localhost:80", "a b", "-x", "a;b&c", "é"]
+)
+@pytest.mark.parametrize(
+    "command",
+    [
+        "shop --password {}",
+        "shop --api-key={}; true",
+        "shop -Dssl.keystore.password={} -v",
+        "DB_PASS={} shop",
+        "docker run -e MYSQL_PWD={} shop",
+        "shop --set=sasl.token={}",
+        'sh -c "shop --clientSecret {}"',
+        'shop --pw "$NAMED"',
+        "PGPASSWORD",
+        "JAVA_OPTS",
+    ],
+)
+def test_a_value_that_is_named_like_a_secret_is_hidden_whatever_its_length_or_shape(command, secret, monkeypatch):
+    monkeypatch.setenv("NAMED", secret)
+    if command.isupper():
+        monkeypatch.setenv(command, secret if command == "PGPASSWORD" else f"-Xmx1g -Dsecret={shlex.quote(secret)}")
+    output = f"Brand 1970 with {secret}, {secret!r}, {json.dumps(secret)}"
+    expected = "Brand 1970 with [hidden], '[hidden]', \"[hidden]\""
+    assert shown_output(output, command.format(shlex.quote(secret))) == expected
+
+
+@pytest.mark.parametrize(
+    "command", ["shop postgres://ann:k9@db", "shop 'http://db/?password=k9&a=b'", """shop '{"token": "k9", "a": 1}'"""]
+)
+def test_a_short_secret_inside_an_argument_is_hidden(command):
+    assert shown_output("login with k9 failed", command) == "login with [hidden] failed"
+
+
+def test_a_name_that_only_resembles_that_of_a_secret_hides_nothing(monkeypatch):
+    for name in ("PWD", "DB_PASSWORD_FILE", "TOKENIZERS_PARALLELISM", "MAX_TOKENS", "BYPASS", "AUTHOR"):
+        monkeypatch.setenv(name, "/usr")
+    assert shown_output("--topic is in /usr", "shop --no-auth --topic /usr") == "--topic is in /usr"
 
 
 def test_file_names_addresses_and_words_stay_in_the_output():

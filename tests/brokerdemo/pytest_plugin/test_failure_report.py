@@ -150,3 +150,35 @@ def test_the_report_shows_a_crashed_service_whatever_else_has_failed(project: Pa
         assert report.strip() in out
         is_complete = test != "without_a_supervisor"
         assert ("the cluster was healthy" in report, "Missing from" not in report) == (is_complete, is_complete)
+
+
+SECRETS = """
+import sys
+
+import pytest
+
+pytestmark = pytest.mark.brokers(n=1, sasl="ann:p4x")
+PRINTS = 'import os, sys, time; print(sys.argv, *map(os.getenv, ["PW", "KAFKA_SASL_PASSWORD"]), "ready", flush=True)'
+
+
+def test_service(brokers):
+    command = [sys.executable, "-c", f"{PRINTS}; time.sleep(60)", "--password", "x7Kq2"]
+    shop = brokers.service(command, env={"PW": "zQ9"})
+    brokers.until(lambda: "ready" in shop.output)
+    pytest.fail(shop.output)
+
+
+def test_certify(certify):
+    certify([sys.executable, "-c", f"{PRINTS}; sys.exit(3)", "--password", "x7Kq2"], reads="in", writes="out")
+"""
+
+
+@pytest.mark.parametrize("test", ["service", pytest.param("certify", marks=pytest.mark.long)])
+def test_no_file_in_the_folder_of_reports_has_a_secret(project: Path, test: str) -> None:
+    (project / "pyproject.toml").write_text("")
+    (project / "test_shop.py").write_text(SECRETS)
+    _, out = run(project, *PLAIN, f"test_shop.py::test_{test}")
+    files = {path: path.read_text() for path in (project / "brokers-report").rglob("*") if path.is_file()}
+    (output,) = (text for path, text in files.items() if path.name in ("service-1.log", "output.txt"))
+    assert "'--password', '[hidden]']" in output, out
+    assert [path for path, text in files.items() if re.search(r"\b(x7Kq2|zQ9|p4x)\b", text)] == []

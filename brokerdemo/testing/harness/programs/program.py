@@ -9,6 +9,7 @@ import shlex
 import signal
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from functools import cached_property
 from pathlib import Path
 from subprocess import STDOUT
 
@@ -19,7 +20,7 @@ from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.processes import security_files
 from brokerdemo.cluster.processes.host import group_members, is_zombie
 from brokerdemo.common.errors import ClusterError, Code
-from brokerdemo.common.redaction import secrets_in, shown_command, shown_output
+from brokerdemo.common.redaction import secrets_of, shown_command, without
 from brokerdemo.testing.harness.observation.observer import ClusterObserver
 from brokerdemo.testing.harness.programs.program_output import error_lines, excerpt
 from coordination.tools.process_group import Guard
@@ -71,6 +72,11 @@ class Program:
         """The id of the process that was started last, which is also the id of its process group."""
         assert self._process is not None, "the program has not been started"
         return self._process.pid
+
+    @cached_property
+    def secrets(self) -> set[str]:
+        """The values that no report may show."""
+        return secrets_of(self._line, self._environment)
 
     def runs(self) -> bool:
         """Return whether the program is running. If a wrapper script exits cleanly, its children still count."""
@@ -144,7 +150,7 @@ class Program:
     def _tail(self, since: int) -> str:
         with suppress(OSError), self._output.open("rb") as file:
             file.seek(max(since, file.seek(0, os.SEEK_END) - _TAIL_BYTES))
-            return shown_output(file.read().decode(errors="replace"), self._line, secrets_in(self._environment))
+            return without(self.secrets, file.read().decode(errors="replace"))
         return ""
 
     def send_signal(self, number: signal.Signals) -> None:

@@ -62,6 +62,7 @@ class Service:
         runner = ServiceRunner(self.command, directory, lambda **_: client_access(cluster), workspace=place)
         self._program = runner.instance()
         self._output = directory / OUTPUT
+        self._secrets = self._program.secrets
         self._cluster = cluster
         self._accepted = _parse_accepted(accept)
         self._failures: list[ServiceFailure] = []
