@@ -107,6 +107,7 @@ long-parts:  ## print the parts of test-long as JSON, for the nightly workflow
 test-long-scenarios: $(STAMP)
 	@$(COMPILE)
 	$(PYTEST) -n $(LONG_WORKERS) scenarios/
+	$(PYTEST) -n $(call cores_plus,2) scenarios/ --brokers-like-kafka --scenario-repeat 1
 
 test-long-%: $(STAMP)  ## run one of those parts
 	$(if $(LONG.$*),,$(error there is no part $*; choose from $(LONG_PARTS) $(NIGHTLY_PARTS)))

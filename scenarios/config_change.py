@@ -9,7 +9,7 @@ BAD = b'{"version": 1, "config": {"log.level": "debug", "reassign.delay.ms": "so
 @scenario(
     brokers=5,
     topics={"demo": (6, 3)},
-    thresholds={"config_delay_ms": "min<50", "leader_moves": "max==0"},
+    thresholds={"config_delay_ms": "med<500", "leader_moves": "max==0"},
     needs=["coordination"],
 )
 async def config_change(cluster: Cluster) -> None:

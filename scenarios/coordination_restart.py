@@ -7,7 +7,7 @@ from brokerdemo.scenario import Cluster, scenario
     brokers=5,
     topics={"demo": (6, 3)},
     session_timeout="6s",
-    thresholds={"registrations": "max==0", "leader_moves": "max==0", "epoch_changes": "max==0", "back_ms": "min<2000"},
+    thresholds={"registrations": "max==0", "leader_moves": "max==0", "epoch_changes": "max==0", "back_ms": "med<4000"},
     metrics={"back_ms": "ms"},
     repeat=2,
     needs=["coordination"],

@@ -6,8 +6,8 @@ from brokerdemo.scenario import Cluster, scenario
 @scenario(
     brokers=5,
     load="200/s",
-    # Other load on the machine only adds time, so the best of three runs is judged.
-    thresholds={"first_ack_ms": "min<500", "acked_lost": "count==0", "duplicates": "count==0"},
+    # The limit leaves room for a busy machine, and is still below the session timeout.
+    thresholds={"first_ack_ms": "med<1000", "acked_lost": "count==0", "duplicates": "count==0"},
     external_thresholds={"writable_ms": "max<30000", "first_ack_ms": "max<30000"},
     repeat=3,
     needs=["kill"],

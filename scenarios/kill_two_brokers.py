@@ -8,6 +8,7 @@ from brokerdemo.scenario import Cluster, scenario
     away=2,
     topics={},
     load="100/s",
+    settings={"min.insync.replicas": "2"},
     thresholds={"acked_lost": "count==0", "duplicates": "count==0"},
     needs=["kill"],
 )

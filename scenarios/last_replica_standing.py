@@ -10,7 +10,7 @@ from brokerdemo.scenario import Cluster, scenario
     topics={},
     load="200/s",
     thresholds={"acked_lost": "count==0", "duplicates": "count==0"},
-    needs=["disk"],
+    needs=["disk", "log_comparison"],
 )
 async def last_replica_standing(cluster: Cluster) -> None:
     """Two followers die, one after the other. Then the leader loses power, and with it every unsynced record.

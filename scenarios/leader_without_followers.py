@@ -7,7 +7,7 @@ from brokerdemo.scenario import Cluster, scenario
     brokers=3,
     topics={"demo": (3, 3)},
     load="200/s",
-    settings={"replica.lag.time.max.ms": "400"},
+    settings={"replica.lag.time.max.ms": "400", "min.insync.replicas": "2"},
     thresholds={"leader_moves": "max==0", "acked_lost": "count==0", "duplicates": "count==0"},
     needs=["network"],
 )

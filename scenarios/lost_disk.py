@@ -10,7 +10,7 @@ from brokerdemo.scenario import Cluster, scenario
     topics={},
     load="200/s",
     thresholds={"acked_lost": "count==0", "duplicates": "count==0"},
-    needs=["disk"],
+    needs=["disk", "log_comparison"],
 )
 async def lost_disk(cluster: Cluster) -> None:
     """The only live replica is empty but still listed in the ISR. It must not be elected.

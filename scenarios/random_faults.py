@@ -31,7 +31,7 @@ Action = Callable[[Cluster, int], Awaitable[None]]
     thresholds={"acked_lost": "count==0", "duplicates": "count==0"},
     timeout="180s",
     settings={"leader.imbalance.check.interval.seconds": "1"},
-    needs=["network", "disk", "coordination"],
+    needs=["network", "disk", "coordination", "log_comparison"],
 )
 async def random_faults(cluster: Cluster) -> None:
     """Brokers are killed, paused and cut off, lose power and lose a disk, in random order, while a client writes.

@@ -8,7 +8,11 @@ from brokerdemo.scenario import Cluster, scenario
 @scenario(
     brokers=4,
     load="200/s",
-    settings={"reassign.delay.ms": "500", "leader.imbalance.check.interval.seconds": "1"},
+    settings={
+        "reassign.delay.ms": "500",
+        "auto.replica.rebalance.enable": "true",
+        "leader.imbalance.check.interval.seconds": "1",
+    },
     metrics={"copy_wait_ms": "ms"},
     thresholds={
         "balanced_ms": "max<60000",
@@ -18,6 +22,7 @@ from brokerdemo.scenario import Cluster, scenario
         "unavailable_ms": "max<3000",
         "acked_lost": "count==0",
     },
+    external_thresholds={"unavailable_ms": "max<30000"},
     needs=["kill", "replica_moves", "resize"],
 )
 async def replace_broker(cluster: Cluster, megabytes: int = 24) -> None:

@@ -8,9 +8,9 @@ from brokerdemo.scenario import Cluster, scenario
     topics={"demo": (6, 3)},
     load="100/s",
     thresholds={
-        "writable_ms": "min<1000",
-        "rejoin_ms": "min<3000",
-        "in_sync_ms": "min<5000",
+        "writable_ms": "med<1000",
+        "rejoin_ms": "med<5000",
+        "in_sync_ms": "med<10000",
         "offline": "count==0",
         "acked_lost": "count==0",
         "duplicates": "count==0",

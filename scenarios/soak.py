@@ -6,7 +6,7 @@ import trio
 
 from brokerdemo.faults.kinds import KINDS, Corruption
 from brokerdemo.scenario import Cluster, scenario
-from brokerdemo.scenario.declare import without_scrub
+from brokerdemo.scenario.declare import unlike_kafka
 
 CHOICES = {kind.group: kind for kind in KINDS.values() if kind.is_soaked}
 Kind = Literal[*CHOICES]
@@ -26,12 +26,13 @@ async def soak(
     Watch for: a kill or a shutdown costs milliseconds, while a pause or a cut costs the session timeout. No kind loses
     a record, and a late fault takes no longer than an early one.
     """
+    needs = ["scrub"] if Corruption.group in kinds else []
+    if cluster.like_kafka and (error := unlike_kafka("the kind corrupt", needs)):
+        raise error
     await trio.sleep(quiet_s)  # healthy time between two faults, and not a wait for an event
     kind = CHOICES[cluster.random.choice(kinds)]()
     # Only the prober's topic has records to damage.
     topic = "__prober" if isinstance(kind, Corruption) else "demo"
-    if isinstance(kind, Corruption) and cluster.like_kafka:
-        raise without_scrub("the kind corrupt")
     leader = f"leader:{topic}/{cluster.random.randrange(len(cluster.view.topic(topic)))}"
     (fault,) = await cluster.begin(kind.key, leader)
     await cluster.writable(fault)

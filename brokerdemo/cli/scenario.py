@@ -15,7 +15,7 @@ from brokerdemo.testing.judge.verdict import VOCABULARY, parse_accepted
 lazy from brokerdemo.cli import scenario_run
 lazy from brokerdemo.cluster.external import dry_run
 lazy from brokerdemo.cluster.external.commands import ExternalOptions
-lazy from brokerdemo.scenario import declare, discovery, external_run, runner
+lazy from brokerdemo.scenario import discovery, external_run, runner
 lazy from brokerdemo.scenario.declare import Scenario
 lazy from brokerdemo.scenario.discovery import find
 lazy from brokerdemo.scenario.variants import parse_flags, variants_of
@@ -331,8 +331,8 @@ def _variants(scenarios: list[Scenario], vary: list[str], running: str) -> list[
 
 def _applicable(variants: list[Scenario]) -> list[Scenario]:
     """Leave out the variants that do not apply with `--like-kafka`, and say so. Raise ClusterError if none is left."""
-    applicable = [variant for variant in variants if not (variant.like_kafka and declare.SCRUB in variant.needs)]
-    for error in (declare.without_scrub(variant.name) for variant in variants if variant not in applicable):
+    applicable = [variant for variant in variants if not variant.inapplicable]
+    for error in filter(None, (variant.inapplicable for variant in variants)):
         if not applicable:
             raise error
         screen.warn(f"{error.what}, and is skipped: {error.why}")

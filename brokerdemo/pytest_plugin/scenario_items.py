@@ -55,6 +55,8 @@ class ScenarioItem(pytest.Item):
             scenario = scenario.with_behaviour(defaults=choices, overrides={})
         try:
             variants = variants_of(scenario, {}, running="--bootstrap" if external else "")
+            if error := variants[self._place].inapplicable:
+                pytest.skip(f"{error.what}: {error.why}")
             # The log must have the command that undoes each stop, even if pytest is killed before it shows the output.
             with nullcontext() if external is None else summary.uncaptured(self.config):
                 result = experiment.run_variant(variants, self._place, options)

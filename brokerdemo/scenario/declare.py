@@ -28,8 +28,11 @@ lazy from brokerdemo.testing.harness.control.cluster import Cluster
 
 type Story = Callable[Concatenate[Cluster, ...], Awaitable[None]]
 TIMEOUT = "2m"
-SCRUB = "scrub"
-"""The need for brokers that look for damage in their logs."""
+_UNLIKE_KAFKA = {
+    "scrub": "like Kafka's, the brokers then do not look for damage, so there is no repair to wait for",
+    "log_comparison": "like Kafka's, the controller then elects a leader without comparing the logs of the replicas",
+}
+"""The needs that a cluster with `like_kafka` does not meet, each with the reason."""
 _OWN_ARGUMENTS = (
     *("thresholds", "external_thresholds", "metrics", "accept", "vary"),
     *("repeat", "timeout", "settings", "away", "needs"),
@@ -141,6 +144,11 @@ class Scenario:
         return self.spec.options.kafka_version if self.like_kafka else self.up_fields.get("kafka_version")
 
     @property
+    def inapplicable(self) -> ClusterError | None:
+        """Why the scenario cannot run on the cluster that it describes, or None if it can."""
+        return unlike_kafka(self.name, self.needs) if self.like_kafka else None
+
+    @property
     def full_name(self) -> str:
         """The name with the variant, as in `failover[brokers=3]`."""
         values = ",".join(f"{name}={value}" for name, value in self.variant.items())
@@ -247,7 +255,8 @@ def scenario(
             `"kill"`, `"terminate"`, `"restart"` and `"pause"` need the user's commands, and `"controller"` needs a
             controller that is a broker. No external cluster has `"network"`, `"disk"`, `"requests"`, `"watch"`,
             `"coordination"`, `"resize"` or `"replica_moves"`. Without an entry, a call is refused when it is made.
-            A scenario that needs the `"scrub"` for damaged logs does not run with `like_kafka`.
+            A scenario does not run with `like_kafka` if it needs the `"scrub"` for damaged logs, or the
+            `"log_comparison"` before an election after a possible loss.
         like_kafka: Use the defaults of Apache Kafka 4, also for `session_timeout`, `certificates` and `kafka_version`.
             By default, `scenario run` takes the switch from the environment or brokerdemo.toml.
         vary: Maps names to lists of values, as `--vary` does. The scenario runs with each combination, and pytest
@@ -318,14 +327,15 @@ def scenario(
 
 
 def _check_needs(needs: Collection[str]) -> None:
-    if unknown := [need for need in needs if need not in (*NEEDS, SCRUB)]:
-        raise ValueError(f"needs={unknown[0]!r}: choose from {', '.join((*NEEDS, SCRUB))}")
+    if unknown := [need for need in needs if need not in (*NEEDS, *_UNLIKE_KAFKA)]:
+        raise ValueError(f"needs={unknown[0]!r}: choose from {', '.join((*NEEDS, *_UNLIKE_KAFKA))}")
 
 
-def without_scrub(subject: str) -> ClusterError:
-    """Return the error for something that needs brokers to look for damage, if they behave like Kafka."""
-    why = "like Kafka's, the brokers then do not look for damage, so there is no repair to wait for"
-    return ClusterError(Code.SCENARIO_BROKEN, f"{subject} does not apply with --like-kafka", why, "--no-like-kafka")
+def unlike_kafka(subject: str, needs: Collection[str]) -> ClusterError | None:
+    """Return why something with these needs does not apply to brokers that behave like Kafka's, or None if it does."""
+    what = f"{subject} does not apply with --like-kafka"
+    reasons = (why for need, why in _UNLIKE_KAFKA.items() if need in needs)
+    return next((ClusterError(Code.SCENARIO_BROKEN, what, why, "--no-like-kafka") for why in reasons), None)
 
 
 def _check_cluster_arguments(cluster: Mapping[str, Any]) -> None:

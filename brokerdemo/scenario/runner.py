@@ -34,7 +34,7 @@ from brokerdemo.common.syntax_trees import is_method_call, nodes_of
 from brokerdemo.kafka.client.undo import Journal
 from brokerdemo.observe.metrics import BUILT_IN
 from brokerdemo.scenario import earlier_records, external_run, hidden_outages, mistakes
-from brokerdemo.scenario.declare import SCRUB, Scenario, without_scrub
+from brokerdemo.scenario.declare import Scenario, unlike_kafka
 from brokerdemo.scenario.measurement import Measurement
 from brokerdemo.scenario.result import Result, environment_of, environment_of_running
 from brokerdemo.scenario.run import INTERRUPTED, Run, Trouble
@@ -220,8 +220,8 @@ class Runner:
         scenario = self.result.scenario
         try:
             await _prepare(scenario, cluster)
-            if SCRUB in scenario.needs and cluster.like_kafka:
-                raise without_scrub(scenario.name)
+            if cluster.like_kafka and (error := unlike_kafka(scenario.name, scenario.needs)):  # as with `--on`
+                raise error
             measurement = Measurement(run, scenario, cluster, await cluster.now(), is_soak=course is not None)
         except (AssertionError, ClusterError) as error:
             run.trouble = Trouble("could_not_run", "steady state before", str(error))

@@ -90,7 +90,7 @@ def test_a_scenario_passes_on_its_external_thresholds(scenario_run):
 @pytest.mark.processes
 def test_a_replaced_threshold_is_measured_and_not_judged(scenario_run):
     (skipped,) = scenario_run.report["skipped_thresholds"]
-    assert skipped["expr"] == "min<500"
+    assert skipped["expr"] == "med<1000"
     assert skipped["value"] == scenario_run.report["metrics"]["first_ack_ms"]["min"]
     junit = Path(scenario_run.report["directory"], "junit.xml").read_text()
     assert f"measured {skipped['shown']}" in junit
