@@ -166,6 +166,7 @@ def page_with(
     recordings: Sequence[Recording],
     *,
     fault: str | None = None,
+    run: int | str | None = None,
     status: str = "",
     message: str = "",
     thresholds: Sequence[Mapping[str, Any]] = (),
@@ -176,22 +177,22 @@ def page_with(
 ) -> str:
     """Return the HTML of a report. Several recordings represent the `runs` of a scenario.
 
-    The page opens with the replay of `fault`, by default the last one. With a `status` it shows the outcome of a test
-    or scenario: the `message`, the `thresholds` as in result.json, and a `comparison` with an earlier run. For an
-    `external` cluster the page shows no znodes. `preface` is HTML that comes first.
+    The page opens with the replay of `fault` in `run`, by default the last one. With a `status` it shows the outcome of
+    a test or scenario: the `message`, the `thresholds` as in result.json, and a `comparison` with an earlier run. For
+    an `external` cluster the page shows no znodes. `preface` is HTML that comes first, except on the projector.
     """
     values: dict[str, Any] = {}
     replays: dict[str, Any] = {}
-    for run, recording in enumerate(recordings, 1):
-        prefix = f"{run}-" if len(recordings) > 1 else ""
+    for number, recording in enumerate(recordings, 1):
+        prefix = f"{number}-" if len(recordings) > 1 else ""
         for key, value in recording.values.items():
             kind, _, name = key.partition(" ")
             if prefix and kind == "fault":
-                value = value | {"run": runs[run - 1] if runs else run, "incident": prefix + value["incident"]}
+                value = value | {"run": runs[number - 1] if runs else number, "incident": prefix + value["incident"]}
             values[f"{kind} {prefix}{name}" if kind in ("fault", "incident") else key] = value
         replays |= {prefix + name: replay for name, replay in recording.replays().items()}
     # The page expects every field, even if it is empty.
-    recorded = {"title": title, "values": values, "replays": replays, "fault": fault, "external": external}
+    recorded = {"title": title, "values": values, "replays": replays, "fault": fault, "run": run, "external": external}
     outcome = {"status": status, "message": message, "thresholds": thresholds, "comparison": comparison}
     return _page(title, {**recorded, **outcome}).replace("<main>", f"{preface}<main>", 1)
 

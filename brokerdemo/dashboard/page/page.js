@@ -332,8 +332,8 @@ if (recording) {
   tick();
 }
 
-/** Draw a report: its verdict, and the replay of the given `fault`, or else the last. */
-function drawReport({ title, status, message, thresholds, fault, comparison, external }) {
+/** Draw a report: its verdict, and the replay of the given `fault` in its `run`, or else the last. */
+function drawReport({ title, status, message, thresholds, fault, run, comparison, external }) {
   at("znodes").hidden = Boolean(external); // an external cluster has no znodes to show
   document.body.classList.toggle("external", Boolean(external));
   drawName(title);
@@ -348,14 +348,16 @@ function drawReport({ title, status, message, thresholds, fault, comparison, ext
       ...(comparison ? [element("pre", { class: "comparison" }, comparison)] : []),
     );
   }
-  const first = replayWith(fault) ?? lastReplay();
-  if (faultOf(first)?.complete) scheduler.watch(first);
+  for (const row of valuesOf(present.values, "fault ")) row.complete = true; // nothing more will be added
+  const first = replayWith(fault, run) ?? lastReplay();
+  if (first) scheduler.watch(first);
   else showLive();
 }
 
 /** Return the id of the replay that shows a fault. The faults of one command share a replay. */
 function replayWith(fault, run) {
-  return faultsInOrder().find((id) => faultOf(id).faults.includes(fault) && [undefined, run].includes(faultOf(id).run));
+  const isOfRun = (row) => run == null || (row.run ?? run) === run; // the rows of a single run have none
+  return faultsInOrder().find((id) => faultOf(id).faults.includes(fault) && isOfRun(faultOf(id)));
 }
 
 /** Create a button that shows a threshold and its value, and opens the fault with the worst value. */
