@@ -7,6 +7,7 @@ import gc
 import importlib
 import itertools
 import os
+import shlex
 import signal
 import sys
 import traceback
@@ -73,7 +74,15 @@ class _SectionedGroup(TyperGroup):
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         plain_parameters.skip_validation(self, ctx)
+        self._line = shlex.join(args)
         return super().parse_args(ctx, args)
+
+    def invoke(self, ctx: Any) -> Any:
+        try:
+            return super().invoke(ctx)
+        except typer.TyperException as error:  # it may repeat the arguments of a command that lacks its quotes
+            error.message = redaction.without(redaction.named_secrets(self._line), error.message)
+            raise
 
     def format_options(self, ctx: Any, formatter: Any) -> None:
         sections = {"Demo": list(_DEMO_COMMANDS)}

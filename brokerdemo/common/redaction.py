@@ -4,13 +4,13 @@ No list of words can find every secret, so this module knows only what is safe t
 value that is a number or a word where a setting of ours expects one.
 """
 
-import json
 import os
 import re
 import shlex
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import pairwise
-from urllib.parse import quote
+lazy import json
+lazy from urllib.parse import quote
 
 OPTION, VARIABLE = "--show-secrets", "BROKERDEMO_SHOW_SECRETS"
 HIDDEN = "[hidden]"
@@ -81,10 +81,10 @@ def secrets_of(command: str, environment: Mapping[str, str]) -> set[str]:
     and of the variables that it names, and whatever is not plain in its other arguments and in the environment, except
     for short words, file names and addresses.
     """
-    named = {*_named_secrets(command)}
+    named = {*named_secrets(command)}
     named |= {environment.get(name, "") for name in _variables_in(" ".join(named))}
     for name, value in environment.items():
-        named |= {value} if _is_name_of_secret(name) else {*_named_secrets(value)}
+        named |= {value} if _is_name_of_secret(name) else {*named_secrets(value)}
     guessed = {*_values_in(command)} | {environment.get(name, "") for name in _variables_in(command)}
     guessed |= {part for value in environment.values() if _WORD.fullmatch(value) for part in _unusual_parts(value)}
     return named | {text for text in guessed if len(text) >= SHORTEST_GUESS and not _is_file_or_address(text)}
@@ -116,7 +116,7 @@ def _is_name_of_secret(name: str) -> bool:
     return bool(_NAME_OF_SECRET.search(name)) and not _NAME_OF_PLACE.search(name) and name != VARIABLE
 
 
-def _named_secrets(text: str) -> Iterator[str]:
+def named_secrets(text: str) -> Iterator[str]:
     """Yield the values that are named like secrets, as in `--token x`, `PASSWORD=x`, `{"key": "x"}` and `//ann:x@`."""
     yield from _PASSWORD_IN_URL.findall(text)
     for match in _NAME.finditer(text):
@@ -126,7 +126,7 @@ def _named_secrets(text: str) -> Iterator[str]:
         if re.fullmatch(r"-[\w.-]+", before) and _is_name_of_secret(before) and not word.startswith("--"):
             yield word
         if word != text:  # a quoted word may be another command
-            yield from _named_secrets(word)
+            yield from named_secrets(word)
 
 
 def _shell_words(text: str) -> list[str]:
