@@ -5,11 +5,11 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, NamedTuple
 
-from brokerdemo.broker.settings.definitions import LOWER_BOUNDS, REPLICA_SELECTOR, SETTINGS, WITHOUT_EFFECT
+from brokerdemo.broker.settings.definitions import REPLICA_SELECTOR, SETTINGS, WITHOUT_EFFECT
 from brokerdemo.broker.settings.group_timing import check_heartbeat_interval
 from brokerdemo.broker.settings.legacy import check_legacy
 from brokerdemo.broker.settings.model import BROKER, CLUSTER, Settings, Values, as_text
-from brokerdemo.broker.settings.names import dotted, is_variable
+from brokerdemo.broker.settings.names import OTHER_NAMES, dotted, is_variable
 from brokerdemo.broker.settings.pasted import SETTINGS_MAX, check_count, read_pasted
 from brokerdemo.broker.settings.rejected import NAMED_MAX, Rejected, explain, list_names
 from brokerdemo.broker.settings.unsupported import classify
@@ -40,13 +40,19 @@ def unreadable_error(unreadable: Sequence[str], rejected: Sequence[Rejected]) ->
 
 
 def stored_name(name: str) -> str:
-    """Return the name of the setting for which a container's variable stands. Keep any other name."""
-    return dotted(name) if dotted(name) in SETTINGS else name
+    """Return the setting for which a container's variable or Kafka's name stands. Keep any other name."""
+    return (
+        OTHER_NAMES.get(name) or OTHER_NAMES.get(dotted(name)) or (dotted(name) if dotted(name) in SETTINGS else name)
+    )
 
 
 def as_texts(settings: Mapping[str, Any]) -> dict[str, str]:
-    """Convert names and values to those that are stored: `session.timeout=2s` becomes `session.timeout.ms=2000`."""
+    """Convert names and values to those that are stored: `session.timeout=2s` becomes `session.timeout.ms=2000`.
+
+    Of two spellings of one name, the last wins. Raise a usage error if two different names of a setting disagree.
+    """
     config: dict[str, str] = {}
+    by_name: dict[str, dict[str, str]] = {}
     for written, value in settings.items():
         name, text = stored_name(written), as_text(value)
         in_ms = name if name.endswith(".ms") else f"{name}.ms"
@@ -56,6 +62,12 @@ def as_texts(settings: Mapping[str, Any]) -> dict[str, str]:
             except ValueError:
                 pass  # validation reports the invalid value later
         config[name] = text
+        if name in OTHER_NAMES.values():
+            by_name.setdefault(name, {})[dotted(written).removesuffix(".ms")] = text
+    for name, texts in by_name.items():
+        if len(set(texts.values())) > 1:
+            names = " and ".join(written for written in settings if dotted(written).removesuffix(".ms") in texts)
+            raise ClusterError(Code.USAGE, f"{names} differ", f"each of them sets {name} here", "keep only one")
     return config
 
 
@@ -97,7 +109,7 @@ class Selection(NamedTuple):
 def select(scope: str, settings: Mapping[str, Any], *, like_kafka: bool = False) -> Selection:
     """Convert settings as `as_texts` does, and leave out those of Kafka's brokers and images that are ignored here.
 
-    `like_kafka` affects only the note. Raise a usage error if there are too many settings.
+    Raise a usage error if there are too many settings.
     """
     check_count(len(settings))
     config = as_texts(settings)
@@ -106,16 +118,11 @@ def select(scope: str, settings: Mapping[str, Any], *, like_kafka: bool = False)
     written = {stored_name(name): name for name in settings}
     by_remark: dict[str, list[str]] = {"": []}
     for name, text in list(config.items()):
-        if name in WITHOUT_EFFECT:
-            remark = _remark(name, text)
-        elif name in LOWER_BOUNDS and not like_kafka:
-            remark = "use `--like-kafka`"
-        elif _is_ignored(scope, name, text):
-            remark = _remark(name, text)
+        if _is_ignored(scope, name, text):
             del config[name]
-        else:
+        elif name not in WITHOUT_EFFECT:
             continue
-        by_remark.setdefault(remark, []).append(written.get(name, name))
+        by_remark.setdefault(_remark(name, text), []).append(written.get(name, name))
     lists = [list_names(names) + (f" ({remark})" if remark else "") for remark, names in by_remark.items() if names]
     return Selection(config, f"these settings have no effect here: {'; '.join(lists)}" if lists else "")
 

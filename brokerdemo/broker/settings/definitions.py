@@ -417,6 +417,13 @@ SEGMENT_MS = _define_for_topics(
     "Start a new segment when the timestamps in the current one span this long.",
     broker_setting="log.roll.ms",
 )
+SEGMENT_JITTER_MS = _define_for_topics(
+    "segment.jitter.ms",
+    0,
+    integer(0, INT64_MAX),
+    "Each segment ends up to this much sooner than segment.ms.",
+    broker_setting="log.roll.jitter.ms",
+)
 MAX_MESSAGE_BYTES = _define_for_topics(
     "max.message.bytes",
     (1 << 20) + 12,
@@ -439,7 +446,7 @@ FLUSH_MS = _define_for_topics(
     broker_setting="log.flush.interval.ms",
 )
 for _name, (_in_ms, _unit_ms) in COARSER_UNITS.items():
-    _lowest = -1 if _in_ms == "log.retention.ms" else 1
+    _lowest = {"log.retention.ms": -1, "log.roll.ms": 1}.get(_in_ms, 0)
     SETTINGS.define(_name, SETTINGS[_in_ms].default // _unit_ms, integer(_lowest, INT32_MAX), (CLUSTER, BROKER), "")
 CLEANUP_POLICY = SETTINGS.define(
     "cleanup.policy",
@@ -505,6 +512,14 @@ MESSAGE_TIMESTAMP_AFTER_MAX_MS = SETTINGS.define(
     "Reject a batch with a timestamp further in the future than this.",
     broker_setting="log.message.timestamp.after.max.ms",
 )
+MESSAGE_DOWNCONVERSION = SETTINGS.define(
+    "message.downconversion.enable",
+    True,
+    boolean,
+    (TOPIC,),
+    "If false, a consumer older than Kafka 0.11 gets UNSUPPORTED_VERSION instead of converted records.",
+    broker_setting="log.message.downconversion.enable",
+)
 COMPRESSION_TYPE = SETTINGS.define(
     "compression.type",
     PRODUCER,
@@ -549,27 +564,13 @@ _UNREAD: tuple[tuple[str, Value, Validator[Any], str, str], ...] = (
         "log.index.interval.bytes",
         "No effect: an index has an entry for every 4 KiB.",
     ),
-    (
-        "message.downconversion.enable",
-        True,
-        boolean,
-        "log.message.downconversion.enable",
-        "No effect: clients before Kafka 0.11 are always served.",
-    ),
     ("preallocate", False, boolean, "log.preallocate", "No effect: files grow with their records."),
     (
         "segment.index.bytes",
         10 << 20,
         integer(4, INT32_MAX),
         "log.index.size.max.bytes",
-        "No effect: an index grows with its segment.",
-    ),
-    (
-        "segment.jitter.ms",
-        0,
-        integer(0, INT64_MAX),
-        "log.roll.jitter.ms",
-        "No effect: segments roll after exactly segment.ms.",
+        "An index grows with its segment, so a value below the default is refused.",
     ),
     ("local.retention.bytes", -2, integer(-2, INT64_MAX), "log.local.retention.bytes", ""),
     ("local.retention.ms", -2, integer(-2, INT64_MAX), "log.local.retention.ms", ""),
@@ -610,7 +611,8 @@ NEWER_THAN_REPORTED = frozenset(
 """The settings that Kafka 4.4 has added. Brokers report an older version, and so do not list them by default."""
 
 # Broker settings that people copy from the configuration of an embedded or containerised Kafka, with Kafka's defaults.
-# These tune threads, buffers and intervals that do not exist here, so any value is accepted.
+# These tune threads, buffers and intervals that do not exist here, so any value is accepted that
+# `unsupported.beyond_bounds` allows.
 _TUNING = {
     "background.threads": 10,
     "controller.socket.timeout.ms": 30_000,
@@ -638,14 +640,9 @@ for _name, _number in _TUNING.items():
 WITHOUT_EFFECT = frozenset([*_TUNING, *(broker_setting for *_, broker_setting, _ in _UNREAD if broker_setting)])
 """The broker settings that are stored and reported to admin clients, but that nothing reads."""
 
-LOWER_BOUNDS = (
-    "group.min.session.timeout.ms",
-    "group.consumer.min.session.timeout.ms",
-    "group.consumer.min.heartbeat.interval.ms",
-)
-"""The limits of groups that apply only with `--like-kafka`."""
 GROUP_MIN_SESSION_TIMEOUT_MS, CONSUMER_MIN_SESSION_TIMEOUT_MS, CONSUMER_MIN_HEARTBEAT_INTERVAL_MS = (
-    SETTINGS.define(_name, 1, integer(0, INT32_MAX), (CLUSTER,), "") for _name in LOWER_BOUNDS
+    SETTINGS.define(f"group.{_name}", 0, integer(0, INT32_MAX), (CLUSTER,), "")
+    for _name in ("min.session.timeout.ms", "consumer.min.session.timeout.ms", "consumer.min.heartbeat.interval.ms")
 )
 GROUP_MAX_SESSION_TIMEOUT_MS, CONSUMER_MAX_SESSION_TIMEOUT_MS, CONSUMER_MAX_HEARTBEAT_INTERVAL_MS = (
     SETTINGS.define(_name, _number, integer(1, INT32_MAX), (CLUSTER,), "")
@@ -779,6 +776,7 @@ def log_settings(settings: Settings, topic: str) -> LogSettings:
         segment_bytes=settings.get(SEGMENT_BYTES, topic),
         # The active segment is never compacted, so it must roll within max.compaction.lag.ms.
         segment_ms=min(segment_ms, max_compaction_lag_ms) if compact else segment_ms,
+        segment_jitter_ms=settings.get(SEGMENT_JITTER_MS, topic),
         retention_ms=settings.get(RETENTION_MS, topic) if "delete" in policy else -1,
         retention_bytes=settings.get(RETENTION_BYTES, topic) if "delete" in policy else -1,
         max_message_bytes=settings.get(MAX_MESSAGE_BYTES, topic),

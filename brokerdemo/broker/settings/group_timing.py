@@ -22,7 +22,7 @@ from brokerdemo.broker.settings.definitions import (
     GROUP_REBALANCE_PROTOCOLS,
     SETTINGS,
 )
-from brokerdemo.broker.settings.model import CLUSTER, GROUP, Setting, Settings, Values
+from brokerdemo.broker.settings.model import CLUSTER, GROUP, Settings, Values
 from brokerdemo.broker.settings.rejected import Rejected
 
 # Kafka's default session timeout. When a coordinator hangs, the Java client and franz-go wait 30 s for its response
@@ -50,17 +50,9 @@ def group_timing(settings: Settings, group_id: str) -> GroupTiming:
     return GroupTiming(interval_ms, session_ms, FAILOVER_TIMEOUT_MS if source == "default" else session_ms)
 
 
-def _lower_bound_ms(settings: Settings, bound: Setting[int]) -> int:
-    """Return a bound such as `group.min.session.timeout.ms`, or 0 if the cluster was started without `--like-kafka`.
-
-    Such a cluster accepts the bounds because people copy them from Kafka's configuration, but does not enforce them.
-    """
-    return settings.get(bound) if bound.name in settings.start else 0
-
-
 def allows_session_timeout(settings: Settings, timeout_ms: int) -> bool:
     """Return True if a member may join a group with this session timeout, which the classic protocol lets it choose."""
-    lowest_ms = _lower_bound_ms(settings, GROUP_MIN_SESSION_TIMEOUT_MS)
+    lowest_ms = settings.get(GROUP_MIN_SESSION_TIMEOUT_MS)
     return lowest_ms <= timeout_ms <= settings.get(GROUP_MAX_SESSION_TIMEOUT_MS)
 
 
@@ -74,7 +66,7 @@ def check_bounds(config: Mapping[str, str], changed: Collection[str], present: S
     ):
         if name not in changed or name not in values:
             continue
-        if int(values[name]) < _lower_bound_ms(present, lower):
+        if int(values[name]) < present.get(lower):
             rejected.append(Rejected(name, config[name], f"{name} must be greater than or equal to {lower.name}", name))
         elif int(values[name]) > present.get(upper):
             rejected.append(Rejected(name, config[name], f"{name} must be less than or equal to {upper.name}", name))

@@ -16,9 +16,9 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from brokerdemo.broker import znodes
-from brokerdemo.broker.settings.names import dotted
+from brokerdemo.broker.settings.names import OTHER_NAMES, dotted
 from brokerdemo.broker.settings.rejected import EXPLAINED_MAX, Rejected, shortened
-from brokerdemo.broker.settings.unsupported import EQUIVALENT_SETTINGS, classify, exact_names
+from brokerdemo.broker.settings.unsupported import beyond_bounds, classify, exact_names
 from brokerdemo.common.internal_topics import INTERNAL_TOPICS
 from brokerdemo.common.redaction import is_plain, shown_value
 from brokerdemo.kafka.api.configs import ConfigType
@@ -36,6 +36,7 @@ COARSER_UNITS = {
     "log.retention.minutes": ("log.retention.ms", 60_000),
     "log.retention.hours": ("log.retention.ms", 3_600_000),
     "log.roll.hours": ("log.roll.ms", 3_600_000),
+    "log.roll.jitter.hours": ("log.roll.jitter.ms", 3_600_000),
 }
 """Settings that stand for one in milliseconds, with its name and the factor. As in Kafka, the finest unit wins."""
 
@@ -114,7 +115,7 @@ class ConfigDef:
     def misspelled(self, name: str) -> str:
         """Return the known name, whether applied or not, of which an unknown `name` is a near miss, or ""."""
         # `auto.create.topics` and `auto.create.topics.enable` have a similarity of 0.84.
-        return _closest(name, self._settings, 0.83) or _closest(name, exact_names(), 0.83)
+        return _closest(name, self._settings, 0.83) or _closest(name, [*exact_names(), *OTHER_NAMES], 0.83)
 
     def check(self, scope: str, config: Mapping[str, str]) -> tuple[dict[str, Value], list[Rejected]]:
         """Validate the settings of one znode. Return the parsed values and the rejected settings."""
@@ -128,6 +129,8 @@ class ConfigDef:
                 rejected.append(Rejected(name, self.shown(name, text), *why))
                 continue
             try:
+                if refusal := beyond_bounds(name, text):
+                    raise ValueError(refusal)
                 values[name] = setting.parse(text)
             except ValueError as error:
                 rejected.append(_invalid_value(setting, text, str(error)))
@@ -152,8 +155,9 @@ class ConfigDef:
         if rule and setting is None:
             kind = name.removeprefix("group.").partition(".")[0]
             subject = f"{kind} groups are" if kind in ("share", "streams") else "this setting of Apache Kafka is"
-            ours = EQUIVALENT_SETTINGS.get(name, "")
-            return f"{subject} not supported{instead}", ours if ours and scope in self[ours].scopes else ""
+            return f"{subject} not supported{instead}", ""
+        if ours := OTHER_NAMES.get(name):
+            return f"it has another name here; use {ours}", ours if scope in self[ours].scopes else ""
         if setting is None:
             return self._why_unknown(name, scope) if suggest else (_UNKNOWN, "")
         if not setting.scopes:
@@ -170,6 +174,8 @@ class ConfigDef:
         near = self.nearest(name, scope)
         meant = self.misspelled(name) if scope in (CLUSTER, BROKER) else ""
         is_applied = meant in self and bool(self[meant].scopes) and bool(near)
+        if meant in OTHER_NAMES:
+            return f"{_UNKNOWN}; did you mean {meant}?", meant
         if meant and not is_applied:
             return f"{_UNKNOWN}; did you mean {meant}, which does not apply here?", ""
         return _UNKNOWN + (f"; did you mean {near}?" if near else ""), near
@@ -377,11 +383,13 @@ replica_list = Validator(_replica_list, ConfigType.LIST)
 def _version(text: str) -> str:
     if not re.fullmatch(r"\d+(\.\d+)+(-IV\d+)?", text):
         raise ValueError(f"{shortened(text)!r} is not a version of Kafka; use one like 3.9")
+    if re.match(r"0\.(\d|10)\b", text):
+        raise ValueError("records are always stored in the format of Kafka 0.11 and later")
     return text
 
 
 version = Validator(_version, ConfigType.STRING)
-"""A validator for Apache Kafka version strings, such as `3.9` or `3.0-IV1`."""
+"""A validator for the version of a message format, such as `3.9` or `3.0-IV1`."""
 
 
 def as_text(value: object) -> str:

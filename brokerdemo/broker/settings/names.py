@@ -7,6 +7,16 @@ NAME = r"[\w.-]+"
 _SECRET_NAME = re.compile(r"pas+w|passphrase|secret|credential|jaas|(\bpass|\bpwd|key|token|license|user\.info)$")
 _SECRET_IN_VALUE = re.compile(r"(password|secret|token)\w{0,99}\s*=|://[^\s/@:]*:[^\s/@]*@", re.IGNORECASE)
 
+OTHER_NAMES = frozendict(
+    {
+        "broker.session.timeout.ms": "session.timeout.ms",
+        "zookeeper.session.timeout.ms": "session.timeout.ms",
+        "KAFKA_MAX_MESSAGE_BYTES": "message.max.bytes",
+        "KAFKA_SEGMENT_BYTES": "log.segment.bytes",
+    }
+)
+"""The names that Kafka, or Bitnami's image, has for some of our settings."""
+
 
 def dotted(name: str) -> str:
     """Return `num.partitions` for `KAFKA_NUM_PARTITIONS` or `KAFKA_CFG_NUM_PARTITIONS`. Keep any other kind of name."""

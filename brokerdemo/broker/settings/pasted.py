@@ -15,7 +15,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 
 from brokerdemo.broker.settings.definitions import SETTINGS
-from brokerdemo.broker.settings.names import NAME, is_secret, is_variable, reference_to
+from brokerdemo.broker.settings.names import NAME, OTHER_NAMES, is_secret, is_variable, reference_to
 from brokerdemo.broker.settings.rejected import shortened
 from brokerdemo.broker.settings.unsupported import is_unsupported
 from brokerdemo.common.errors import ClusterError, Code
@@ -99,7 +99,8 @@ class _UnreadableError(Exception):
 def _is_known(name: str) -> bool:
     if name.startswith("-"):  # an option of Java, such as -Djmxremote.ssl.need.client.auth
         return False
-    return name.startswith("KAFKA_") or name in SETTINGS or f"{name}.ms" in SETTINGS or is_unsupported(name)
+    is_applied = name in SETTINGS or f"{name}.ms" in SETTINGS or name in OTHER_NAMES
+    return is_applied or name.startswith("KAFKA_") or is_unsupported(name)
 
 
 def _is_heading(name: str) -> bool:

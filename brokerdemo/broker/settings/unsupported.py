@@ -1,12 +1,16 @@
 """Classifies the broker settings of Apache Kafka 3.9 to 4.4, and the variables of its images, that do not apply here.
 
 A setting is refused if it provides security or turns on a missing feature, because a test would otherwise pass without
-what it has asked for. The others are ignored. `tests/peers/test_settings.py` compares the rules with Kafka's own list.
+what it has asked for. One that a client can notice is accepted only with values from Kafka's default to what the
+brokers do, so that it asks for nothing more than a file without it. The others are ignored.
+`tests/peers/test_settings.py` compares the rules with Kafka's own list.
 """
 
 import fnmatch
 import functools
+import math
 import re
+from contextlib import suppress
 from dataclasses import dataclass
 
 from brokerdemo.broker.settings.names import dotted, is_secret, is_variable
@@ -28,9 +32,32 @@ class Unsupported:
     """A regular expression. The rule applies only if `name=value` contains a match."""
 
 
-_SESSION_TIMEOUTS = "broker.heartbeat.interval.ms broker.session.timeout.ms zookeeper.session.timeout.ms"
-EQUIVALENT_SETTINGS = dict.fromkeys(_SESSION_TIMEOUTS.split(), "session.timeout.ms")
-"""For a setting of Kafka, the cluster setting that controls the same behaviour here."""
+_BOUNDED: dict[str, tuple[float, float, str]] = {
+    "add.partitions.to.txn.retry.backoff.max.ms": (100, 100, "a write waits a fixed time for the previous transaction"),
+    "add.partitions.to.txn.retry.backoff.ms": (20, 20, "a write waits a fixed time for the previous transaction"),
+    "broker.heartbeat.interval.ms": (0, 2000, "heartbeats follow the session timeout"),
+    "controller.quorum.election.backoff.max.ms": (0, 1000, "a new controller is elected at once"),
+    "controller.quorum.election.timeout.ms": (0, 1000, "a new controller is elected at once"),
+    "controller.quorum.fetch.timeout.ms": (2000, 2000, "a controller is replaced when its session ends"),
+    "group.consumer.assignment.interval.ms": (0, 1000, "a group computes each assignment at once"),
+    "group.consumer.regex.refresh.interval.ms": (0, 600_000, "a subscription finds a new topic at once"),
+    "group.coordinator.append.linger.ms": (-1, 10, "a coordinator writes each commit at once"),
+    "leader.imbalance.per.broker.percentage": (0, 10, "leadership returns however small the imbalance"),
+    "log.cleaner.backoff.ms": (0, 15_000, "compaction begins within a second"),
+    "log.cleaner.io.max.bytes.per.second": (1e9, math.inf, "compaction is limited only by its share of the CPU"),
+    "log.index.size.max.bytes": (10 << 20, math.inf, "a full index starts no new segment"),
+    "log.initial.task.delay.ms": (0, 30_000, "retention begins after log.retention.check.interval.ms"),
+    "max.request.partition.size.limit": (2000, math.inf, "a description of topics is not split at this size"),
+    "offsets.commit.required.acks": (-1, -1, "a commit waits for the whole ISR"),
+    "offsets.commit.timeout.ms": (5000, math.inf, "a commit waits for the whole ISR"),
+    "replica.fetch.backoff.ms": (0, 1000, "followers fetch each record at once"),
+    "replica.fetch.min.bytes": (0, 1, "followers fetch each record at once"),
+    "segment.index.bytes": (10 << 20, math.inf, "a full index starts no new segment"),
+    "transaction.abort.timed.out.transaction.cleanup.interval.ms": (0, 10_000, "a late transaction is aborted at once"),
+    "transaction.remove.expired.transaction.cleanup.interval.ms": (0, 3_600_000, "an expired id is forgotten at once"),
+    "unclean.leader.election.interval.ms": (0, 300_000, "an unclean election is held at once"),
+}
+"""The settings that a client can notice: the lowest and the highest value accepted, and what the brokers do instead."""
 
 _OWN_SECURITY = "a secure listener is added by an option, not by settings"
 _SASL, _TLS = "`up --sasl`, which offers PLAIN and SCRAM", "`up --tls`"
@@ -113,6 +140,7 @@ _TURNED_OFF = """
 """The values with which a refused setting asks for nothing, and is ignored. The empty value is another one."""
 
 _IGNORED = (
+    *(Unsupported(name, differs=differs) for name, (_, _, differs) in _BOUNDED.items()),
     # Options choose the layout of the cluster.
     Unsupported("broker.id node.id", instead="`up --broker-ids`"),
     Unsupported("broker.rack", instead="`up --racks`, or `racks=` in a test"),
@@ -123,7 +151,6 @@ _IGNORED = (
     Unsupported("log.dir log.dirs", instead="`up --data`"),
     Unsupported("create.topics", instead="`up --topic`, or `topics=` in a test"),
     Unsupported("inter.broker.protocol.version metadata.version version", instead="`up --kafka-version`"),
-    Unsupported(_SESSION_TIMEOUTS, instead="session.timeout.ms or `up --session-timeout`"),
     Unsupported("offsets.topic.segment.bytes transaction.state.log.segment.bytes", instead="the topic's segment.bytes"),
     # The coordination service replaces both KRaft and Kafka's ZooKeeper.
     Unsupported("""
@@ -133,38 +160,12 @@ _IGNORED = (
         reserved.broker.max.id server.max.startup.time.ms zookeeper.clientcnxnsocket zookeeper.connect
         zookeeper.max.in.flight.requests zookeeper.metadata.migration.min.batch.size zookeeper.sync.time.ms
     """),
-    # A client can notice these.
+    # No value of these changes the records or the errors that a client gets from a feature that exists here.
     Unsupported("errors.deadletterqueue.* group.share.* share.*", differs="there are no share groups"),
     Unsupported("group.streams.* streams.*", differs="there are no streams groups"),
     Unsupported("group.coordinator.new.enable", instead="group.coordinator.rebalance.protocols"),
-    Unsupported("group.consumer.*assignment.interval.ms", differs="a group computes each assignment at once"),
-    Unsupported("group.consumer.regex.refresh.interval.ms", differs="a subscription finds a new topic at once"),
-    Unsupported("leader.imbalance.per.broker.percentage", differs="leadership returns however small the imbalance"),
-    Unsupported("unclean.leader.election.interval.ms", differs="unclean elections do not follow this interval"),
-    Unsupported("log.cleaner.backoff.ms", differs="compaction begins within a second"),
-    Unsupported("log.cleaner.io.max.bytes.per.second", differs="compaction is limited only by its share of the CPU"),
-    Unsupported("add.partitions.to.txn.retry.*", differs="a write waits a fixed time for the previous transaction"),
-    Unsupported("log.index.size.max.bytes", differs="a full index starts no new segment"),
-    Unsupported("log.roll.jitter.*", differs="segments roll after exactly log.roll.ms"),
-    Unsupported("log.initial.task.delay.ms", differs="retention begins after log.retention.check.interval.ms"),
-    Unsupported("log.message.downconversion.enable", differs="clients before Kafka 0.11 are always served"),
-    Unsupported("log.message.format.version", differs="records are always stored in the current format"),
     Unsupported("max.incremental.fetch.session.cache.slots", differs="consumers get no fetch sessions"),
-    Unsupported("max.request.partition.size.limit", differs="a description of topics is not split at this size"),
     Unsupported("metric.reporters", differs="no reporter runs, and clients push no metrics"),
-    Unsupported("offsets.commit.required.acks offsets.commit.timeout.ms", differs="a commit waits for the whole ISR"),
-    Unsupported(
-        "replica.fetch.backoff.ms replica.fetch.min.bytes replica.fetch.wait.max.ms",
-        differs="followers fetch each record at once",
-    ),
-    Unsupported(
-        "transaction.abort.timed.out.transaction.cleanup.interval.ms",
-        differs="a transaction is aborted as soon as it times out",
-    ),
-    Unsupported(
-        "transaction.remove.expired.transaction.cleanup.interval.ms",
-        differs="a transactional id is forgotten as soon as it expires",
-    ),
     # These tune a missing feature, but do not turn it on.
     Unsupported("""
         *quota.window.* alter.config.policy.kraft.compatibility.enable follower.fetch.last.tiered.offset.enable
@@ -174,7 +175,8 @@ _IGNORED = (
     Unsupported("""
         *.purgatory.purge.interval.requests auto.include.jmx.reporter
         controlled.shutdown.max.retries controlled.shutdown.retry.backoff.ms group.consumer.assignor.offload.enable
-        group.coordinator.* kafka.metrics.* log.cleaner.io.* log.dir.failure.timeout.ms
+        group.consumer.m??.assignment.interval.ms group.coordinator.* kafka.metrics.* log.cleaner.io.*
+        log.dir.failure.timeout.ms
         log.flush.*.checkpoint.interval.ms metrics.* num.replica.alter.log.dirs.threads offsets.load.buffer.size
         offsets.topic.compression.codec producer.id.expiration.check.interval.ms queued.max.request.bytes
         replica.fetch.* replica.socket.receive.buffer.bytes request.timeout.ms socket.connection.setup.*
@@ -212,10 +214,24 @@ def classify(name: str, text: str) -> Unsupported | None:
         return Unsupported(general) if is_off else refused
     if text and is_secret(full_name, text):
         return _CREDENTIALS
+    if text and (refusal := beyond_bounds(general, text)):
+        return Unsupported(general, refusal)
     if ignored := next(filter(applies, (*_IGNORED, _OF_IMAGES)), None):
         return ignored
     may_provide_security = text and is_variable(name) and _SECURITY_WORDS.search(f"{name}={text}")
     return _UNKNOWN_SECURITY if may_provide_security else None
+
+
+def beyond_bounds(name: str, text: str) -> str:
+    """Return why a value asks for something that the brokers do not do, or "" if the setting has no such bounds."""
+    if name not in _BOUNDED:
+        return ""
+    lowest, highest, differs = _BOUNDED[name]
+    with suppress(ValueError):
+        if lowest <= float(text) <= highest:
+            return ""
+    upper = "" if highest == lowest else " or more" if highest == math.inf else f" to {highest}"
+    return f"this value is not supported, because {differs} here; use {lowest:.0f}{upper}"
 
 
 @functools.cache

@@ -349,11 +349,15 @@ class PartitionLog:
     def _must_roll(self, segment: Segment, added_bytes: int, last: BatchHeader) -> bool:
         """Return True if the batch needs a new segment.
 
-        Age is measured by record timestamps, so that all replicas roll alike, however late they copy the log.
+        Age is measured by record timestamps, so that all replicas roll alike, however late they copy the log. For
+        the same reason, the jitter is a hash.
         """
+        age_ms, jitter_ms = last.max_timestamp_ms - segment.first_timestamp_ms, self.settings.segment_jitter_ms
+        if jitter_ms:
+            age_ms += crc32c(b"%d" % segment.first_timestamp_ms) % min(jitter_ms, self.settings.segment_ms)
         return (
             segment.size_bytes + added_bytes > self.settings.segment_bytes
-            or last.max_timestamp_ms - segment.first_timestamp_ms > self.settings.segment_ms
+            or age_ms > self.settings.segment_ms
             or last.last_offset - segment.base_offset > RELATIVE_OFFSET_MAX
         )
 

@@ -194,7 +194,7 @@ async def _set(
     given = {name: value for name, value in asked.items() if value is not None}
     if check:
         await checked(context, scope, given)
-    config, note = context.options.select_settings(scope.kind, given)
+    config, note = select(scope.kind, given)
     # No valid setting has a secret. The brokers reject the others by name, so no znode or event needs their values.
     texts = {name: text if name in SETTINGS else shown_value(text) for name, text in config.items()}
     wanted = {name: None for name, value in asked.items() if value is None} | texts

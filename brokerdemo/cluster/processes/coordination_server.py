@@ -23,6 +23,7 @@ from typing import Any, NamedTuple, cast
 
 import trio
 
+from brokerdemo.broker.settings.startup import SESSION_TIMEOUT_MS_MAX
 from brokerdemo.cluster.background import Background
 from brokerdemo.cluster.processes.broker_processes import LocalBrokers
 from brokerdemo.cluster.processes.child import Child, Process, read_lines
@@ -130,7 +131,7 @@ class Ensemble:
             "initLimit": INIT_TICKS,
             "syncLimit": SYNC_TICKS,
             "minSessionTimeout": 100,
-            "maxSessionTimeout": 60_000,
+            "maxSessionTimeout": SESSION_TIMEOUT_MS_MAX,
             "maxClientCnxns": 0,
             "4lw.commands.whitelist": "*",
             "db.autocreate": "false",
@@ -230,7 +231,7 @@ class CoordinationServer(Process):
         return host_and_port(LOOPBACK if self._bind in ALL_ADDRESSES else self._bind, self.port)
 
     def argv(self) -> list[str]:
-        """Return the server's arguments. They allow session timeouts from 100 ms to 60 s, for experiments."""
+        """Return the server's arguments. They grant every valid value of the brokers' `session.timeout.ms`."""
         if self._ensemble is not None:
             return ["serve", "--config", os.fspath(self._ensemble.write_config(self.name, self._data_dir))]
         return [
@@ -244,7 +245,7 @@ class CoordinationServer(Process):
             "--min-session-timeout",
             "100ms",
             "--max-session-timeout",
-            "60s",
+            f"{SESSION_TIMEOUT_MS_MAX}ms",
             "--4lw",
             "all",
         ]

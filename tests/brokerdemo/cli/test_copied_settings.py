@@ -54,6 +54,48 @@ def test_an_ignored_setting_is_named_and_not_stored(text: str) -> None:
 
 
 @pytest.mark.parametrize(
+    ("text", "config"),
+    [
+        ("broker.session.timeout.ms=18000", {"session.timeout.ms": "18000"}),
+        ("KAFKA_CFG_ZOOKEEPER_SESSION_TIMEOUT_MS: 18000", {"session.timeout.ms": "18000"}),
+        ("num.partitions=2 broker.session.timeout.ms=9s", {"num.partitions": "2", "session.timeout.ms": "9000"}),
+        ("session.timeout=9s\nzookeeper.session.timeout.ms=9000", {"session.timeout.ms": "9000"}),
+        ("KAFKA_MAX_MESSAGE_BYTES=2000000", {"message.max.bytes": "2000000"}),
+        ("KAFKA_SEGMENT_BYTES=2000000", {"log.segment.bytes": "2000000"}),
+        ("KAFKA_GROUP_MIN_SESSION_TIMEOUT_MS=6000", {"group.min.session.timeout.ms": "6000"}),
+        ("log.roll.jitter.hours=0", {"log.roll.jitter.hours": "0"}),
+    ],
+)
+def test_a_setting_is_applied_under_the_name_that_kafka_or_an_image_has(text: str, config: dict[str, str]) -> None:
+    assert options_with(text).selected_settings == (config, "")
+
+
+def test_two_names_of_one_setting_must_agree() -> None:
+    with pytest.raises(ClusterError, match=r"timeout\.ms and KAFKA_ZOOKEEPER_SESSION_TIMEOUT_MS differ"):
+        options_with("broker.session.timeout.ms=9000\nKAFKA_ZOOKEEPER_SESSION_TIMEOUT_MS=18000")
+
+
+@pytest.mark.parametrize(
+    ("name", "accepted", "refused"),
+    [
+        ("broker.heartbeat.interval.ms", "2000", "8000"),
+        ("KAFKA_CONTROLLER_QUORUM_FETCH_TIMEOUT_MS", "2000", "60000"),
+        ("KAFKA_CFG_OFFSETS_COMMIT_TIMEOUT_MS", "5000", "100"),
+        ("log.cleaner.io.max.bytes.per.second", "1.7976931348623157E308", "1000"),
+        ("log.index.size.max.bytes", "10485760", "1024"),
+        ("log.message.format.version", "2.8", "0.10.2"),
+        ("offsets.commit.required.acks", "-1", "1"),
+        ("replica.fetch.min.bytes", "1", "${BYTES}"),
+        ("transaction.abort.timed.out.transaction.cleanup.interval.ms", "100", "60000"),
+    ],
+)
+def test_a_value_that_a_client_would_miss_is_refused(name: str, accepted: str, refused: str) -> None:
+    assert name in options_with(f"{name}={accepted}").selected_settings.note
+    with pytest.raises(ClusterError, match=f"{name} cannot be set"):
+        options_with(f"{name}={refused}")
+
+
+@pytest.mark.parametrize(
     ("text", "options"),
     [
         ("KAFKA_LISTENERS=INSIDE://:9092,SSL://:9093", ["--tls"]),

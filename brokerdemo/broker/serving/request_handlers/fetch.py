@@ -40,7 +40,7 @@ from brokerdemo.broker.replication.replica_selector import preferred_read_replic
 from brokerdemo.broker.serving.connection import PendingResponse, handles
 from brokerdemo.broker.serving.kafka_apis import KafkaApis
 from brokerdemo.broker.serving.repair_fetch import repair_response
-from brokerdemo.broker.settings.definitions import FETCH_MAX_BYTES
+from brokerdemo.broker.settings.definitions import FETCH_MAX_BYTES, MESSAGE_DOWNCONVERSION
 from brokerdemo.broker.storage.log_file import LogSlice
 from brokerdemo.broker.storage.segment import DamagedLogError, SegmentSlice
 from brokerdemo.broker.timers import Timer, monotonic_ms
@@ -335,6 +335,8 @@ class _Fetch:
             error = ErrorCode.NONE if has_offset else ErrorCode.OFFSET_OUT_OF_RANGE
         if not error and self._follower < 0 and not self._apis.may_serve():
             error = ErrorCode.NOT_LEADER_OR_FOLLOWER
+        if not error and self._magic is not None and not self._apis.live.present.get(MESSAGE_DOWNCONVERSION, topic):
+            error = ErrorCode.UNSUPPORTED_VERSION
         if error:
             if error is ErrorCode.UNKNOWN_LEADER_EPOCH and self._session is not None and self._session.id:
                 self._awaits_epoch = True

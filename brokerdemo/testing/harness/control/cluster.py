@@ -20,7 +20,7 @@ from typing import Any, Unpack, cast
 import trio
 
 from brokerdemo.broker.settings.assignments import as_changes, select
-from brokerdemo.broker.settings.definitions import LOWER_BOUNDS, WITHOUT_EFFECT
+from brokerdemo.broker.settings.definitions import WITHOUT_EFFECT
 from brokerdemo.broker.settings.model import CLUSTER
 from brokerdemo.broker.settings.unsupported import classify
 from brokerdemo.cluster import targets
@@ -848,7 +848,7 @@ class Config:
         if is_strict and (own := [entry for entry in reply.get("rejected", ()) if entry["key"] in stored]):
             what = f"the brokers reject {own[0]['key']}={own[0]['value']}"
             raise ClusterError(Code.USAGE, what, own[0]["reason"], how_to_accept("rejected"))
-        harmless = _note_on_tuning(stored, like_kafka=cluster.like_kafka)
+        harmless = _note_on_tuning(stored)
         if reply.get("warning", "") not in ("", harmless) and "no-effect" not in cluster._accepted:
             code = Code.SCENARIO_BROKEN if cluster.external else Code.USAGE  # the plugin skips a test for the first
             raise ClusterError(code, reply["warning"], "", how_to_accept("no-effect"))
@@ -858,18 +858,15 @@ class Config:
         return ConfigChange(scope, applied, tuple(reply.get("rejected", ())), reply.get("warning", ""))
 
 
-def _note_on_tuning(settings: Mapping[str, str | None], *, like_kafka: bool) -> str:
-    """Return the note on those ignored settings that a test cannot depend on, such as the number of threads.
-
-    They include the lower bounds of timeouts, which suites lower for an embedded Kafka, and which are not checked here.
-    """
+def _note_on_tuning(settings: Mapping[str, str | None]) -> str:
+    """Return the note on those ignored settings that a test cannot depend on, such as the number of threads."""
 
     def is_tuning(name: str, text: str) -> bool:
         rule = classify(name, text)
-        return not (rule.instead or rule.differs) if rule else name in WITHOUT_EFFECT or name in LOWER_BOUNDS
+        return not (rule.instead or rule.differs) if rule else name in WITHOUT_EFFECT
 
     tuning = {name: text for name, text in settings.items() if text is not None and is_tuning(name, text)}
-    return select(CLUSTER, tuning, like_kafka=like_kafka).note
+    return select(CLUSTER, tuning).note
 
 
 class _SupervisedResources:

@@ -30,6 +30,7 @@ def test_the_timeouts_of_a_group(group: str, cluster, own, timing) -> None:
     ("like_kafka", "cluster", "lowest_ms", "highest_ms"),
     [
         (False, {}, 0, 1_800_000),
+        (False, {"group.min.session.timeout.ms": "9000"}, 9000, 1_800_000),
         (True, {}, 6000, 1_800_000),
         (True, {"group.min.session.timeout.ms": "9000", "group.max.session.timeout.ms": "3600000"}, 9000, 3_600_000),
     ],

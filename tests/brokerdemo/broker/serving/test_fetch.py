@@ -19,6 +19,7 @@ from brokerdemo.broker.replication.replica_manager import ReplicaManager
 from brokerdemo.broker.serving.connection import PendingResponse
 from brokerdemo.broker.serving.request_handlers.fetch import fetch
 from brokerdemo.broker.serving.request_handlers.topics import _delete_from
+from brokerdemo.broker.settings.model import Settings
 from brokerdemo.broker.storage.log_validator import LogSettings
 from brokerdemo.broker.storage.partition_log import PartitionLog
 from brokerdemo.broker.timers import Timers
@@ -187,6 +188,17 @@ async def test_a_reassigned_follower_counts_without_listing_the_partition_again(
     assert follower.learns(reply).keys() == {0, 1}
     follower.news({1: 1})
     assert apis.replica_manager.replicas["t", 0].partition.is_level(2)
+
+
+@pytest.mark.parametrize(("version", "error"), [(3, ErrorCode.UNSUPPORTED_VERSION), (4, ErrorCode.NONE)])
+async def test_a_topic_may_forbid_the_conversion_for_old_consumers(apis: Any, version: int, error: ErrorCode) -> None:
+    apis.live.present = Settings(topics={"t": {"message.downconversion.enable": False}})
+    asked = FetchTopic(topic="t", partitions=[FetchPartition(partition=0, fetch_offset=0, partition_max_bytes=9999)])
+    request = FetchRequest(max_wait_ms=0, min_bytes=1, topics=[asked])
+    answers: list[FetchResponse] = []
+    pending = SimpleNamespace(answer=answers.append, frame=None)
+    fetch(apis, Request(FETCH, version, 1, "consumer", request), cast("PendingResponse", pending))
+    assert answers[0].responses[0].partitions[0].error_code == error
 
 
 async def test_an_old_consumer_gets_no_bytes_of_a_batch_that_cannot_be_converted(apis: Any, tmp_path: Path) -> None:

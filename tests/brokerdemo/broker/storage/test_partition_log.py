@@ -7,6 +7,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable
+from itertools import pairwise
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -96,6 +97,16 @@ def test_segments_roll_by_size_and_by_the_time_of_their_records(open_log: Open) 
     log = open_log(segment_bytes=1000, segment_ms=DAY_MS)
     names = [append(log, b"v" * 400, timestamp_ms=at) for at in (0, 0, 0, DAY_MS, DAY_MS + 1, DAY_MS + 1)]
     assert sorted(int(path.stem) for path in Path(log.directory).glob("*.log")) == [names[0], names[2], names[4]]
+
+
+def test_jitter_shortens_each_segment_by_another_time(open_log: Open) -> None:
+    log = open_log(segment_ms=20, segment_jitter_ms=10)
+    for at in range(200):
+        append(log, timestamp_ms=at)
+    starts = sorted(int(path.stem) for path in Path(log.directory).glob("*.log"))
+    spans_ms = {after - before - 1 for before, after in pairwise(starts)}
+    assert len(spans_ms) > 2
+    assert spans_ms <= set(range(11, 21))
 
 
 def test_expired_records_are_deleted_even_from_the_active_segment(open_log: Open) -> None:
