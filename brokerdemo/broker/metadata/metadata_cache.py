@@ -19,7 +19,15 @@ from brokerdemo.broker.core.controller.model import Draining
 from brokerdemo.broker.metadata.controller_context import read_draining, side_by_side
 from brokerdemo.broker.timers import wall_ms
 from brokerdemo.broker.znode_value import ZnodeValueError
-from brokerdemo.broker.znodes import NO_LEADER, THIS_REGISTRATION, PartitionState, ReplicaAssignment, Topic, Worker
+from brokerdemo.broker.znodes import (
+    NO_LEADER,
+    THIS_REGISTRATION,
+    PartitionState,
+    ReplicaAssignment,
+    Topic,
+    TopicRequest,
+    Worker,
+)
 from brokerdemo.common.listeners import Address
 from brokerdemo.common.topic_partition import PartitionKey
 from brokerdemo.kafka.api.metadata import LeaderIdAndEpoch, NodeEndpoint
@@ -74,9 +82,9 @@ class TopicMetadata:
     """The watch on the topic's znode, unless that has been deleted."""
 
     @property
-    def brokers(self) -> set[int]:
-        """The brokers that have a replica of the topic."""
-        return {broker for partition in self.partitions.values() for broker in partition.replicas}
+    def brokers(self) -> list[int]:
+        """The broker of each replica."""
+        return [broker for partition in self.partitions.values() for broker in partition.replicas]
 
     @property
     def leaders(self) -> list[int]:
@@ -119,12 +127,12 @@ class MetadataCache:
         """Brokers whose connection is broken. This reveals a death before the coordination service reports it."""
         self._departed: dict[int, tuple[LiveBroker, float]] = {}
         self.topics: dict[str, TopicMetadata] = {}
-        self.topics_per_broker = Counter[int]()
-        """For each broker that has replicas, the number of topics that they belong to."""
+        self.replicas_per_broker = Counter[int]()
+        """For each broker that has replicas, their number."""
         self._partitions_per_leader = Counter[int]()
         """The number of partitions that each broker leads, so that no request has to search them for a dead leader."""
-        self.being_created: dict[str, int] = {}
-        """The partition counts of the topics that this broker is creating. They count toward the cluster's limit."""
+        self.being_created: dict[str, TopicRequest] = {}
+        """The sizes of the topics that this broker is creating or growing. They count toward the limits."""
         self.names: dict[bytes, str] = {}
         self.deleted_ms: dict[str, int] = {}
         """When this broker learned of each recent topic deletion. Some clients keep using a deleted topic's offsets."""
@@ -148,7 +156,7 @@ class MetadataCache:
 
     def absent_brokers(self) -> list[int]:
         """Return the cluster's brokers that are down. Earlier releases recorded a broker only in its replicas."""
-        return sorted(self.joined.union(self.topics_per_broker) - self.brokers.keys())
+        return sorted(self.joined.union(self.replicas_per_broker) - self.brokers.keys())
 
     def placement_candidates(self) -> tuple[dict[int, str], list[int]]:
         """Return the brokers that may receive replicas: the live ones with their racks, and those that are down."""
@@ -234,14 +242,14 @@ class MetadataCache:
             self.names[topic_id] = name
         topic.version, topic.first_leader_epoch = version, first_leader_epoch
         topic.hashed_partitions = hashed_partitions
-        self.topics_per_broker -= Counter(topic.brokers)
+        self.replicas_per_broker -= Counter(topic.brokers)
         self._partitions_per_leader.subtract(topic.leaders)
         before = topic.partitions
         topic.partitions = {}
         for number, assigned in sorted(assignments.items()):
             state = before[number].state if number in before else None
             topic.partitions[number] = PartitionMetadata(assigned, state)
-        self.topics_per_broker.update(topic.brokers)
+        self.replicas_per_broker.update(topic.brokers)
         self._partitions_per_leader.update(topic.leaders)
         self._notify_topic(name)
 
@@ -250,7 +258,7 @@ class MetadataCache:
         removed = {name: self.topics[name].topic_id for name in names if name in self.topics}
         for name, topic_id in removed.items():
             topic = self.topics.pop(name)
-            self.topics_per_broker -= Counter(topic.brokers)
+            self.replicas_per_broker -= Counter(topic.brokers)
             self._partitions_per_leader.subtract(topic.leaders)
             self.names.pop(topic_id, None)
             self.deleted_ms.pop(name, None)  # keep the oldest deletion first

@@ -56,6 +56,7 @@ from brokerdemo.broker.timers import monotonic_ms, wall_ms
 from brokerdemo.broker.znodes import PartitionState, ReplicaAssignment
 from brokerdemo.common.event_types import LeaderStarted
 from brokerdemo.common.internal_topics import INTERNAL_TOPICS
+from brokerdemo.common.open_files import RESERVE_FILES, replicas_max
 from brokerdemo.kafka.api.produce import ACKS_ALL
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 
@@ -202,6 +203,12 @@ class ReplicaManager:
         self.disk_failed(reason)
 
     def _open(self, topic: str, topic_id: bytes, number: int) -> Replica | None:
+        # Requests are refused sooner, but the controller and other clients of the znodes can also assign replicas.
+        is_full = len(self.replicas) >= replicas_max(len(self.metadata.brokers)) + RESERVE_FILES
+        if is_full and not os.path.exists(f"{self.data_dir}/{topic}-{number}"):
+            reason = "the broker can open no more logs; start it with a higher ulimit -n"
+            self.channel.log("error", "log_unusable", topic=topic, partition=number, reason=reason)
+            return None
         settings, replication = self._settings_of(topic)
         try:
             try:

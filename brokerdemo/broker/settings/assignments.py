@@ -41,9 +41,8 @@ def unreadable_error(unreadable: Sequence[str], rejected: Sequence[Rejected]) ->
 
 def stored_name(name: str) -> str:
     """Return the setting for which a container's variable or Kafka's name stands. Keep any other name."""
-    return (
-        OTHER_NAMES.get(name) or OTHER_NAMES.get(dotted(name)) or (dotted(name) if dotted(name) in SETTINGS else name)
-    )
+    ours = OTHER_NAMES.get(name.replace("KAFKA_CFG_", "KAFKA_")) or OTHER_NAMES.get(dotted(name)) or dotted(name)
+    return ours if ours in SETTINGS else name
 
 
 def as_texts(settings: Mapping[str, Any]) -> dict[str, str]:

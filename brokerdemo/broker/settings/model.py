@@ -115,7 +115,9 @@ class ConfigDef:
     def misspelled(self, name: str) -> str:
         """Return the known name, whether applied or not, of which an unknown `name` is a near miss, or ""."""
         # `auto.create.topics` and `auto.create.topics.enable` have a similarity of 0.84.
-        return _closest(name, self._settings, 0.83) or _closest(name, [*exact_names(), *OTHER_NAMES], 0.83)
+        return _closest(name, self._settings, 0.83) or _closest(
+            name, [*exact_names(), *filter(str.islower, OTHER_NAMES)], 0.83
+        )
 
     def check(self, scope: str, config: Mapping[str, str]) -> tuple[dict[str, Value], list[Rejected]]:
         """Validate the settings of one znode. Return the parsed values and the rejected settings."""

@@ -11,6 +11,7 @@ OTHER_NAMES = frozendict(
     {
         "broker.session.timeout.ms": "session.timeout.ms",
         "zookeeper.session.timeout.ms": "session.timeout.ms",
+        "KAFKA_LOG_RETENTION_CHECK_INTERVALS_MS": "log.retention.check.interval.ms",
         "KAFKA_MAX_MESSAGE_BYTES": "message.max.bytes",
         "KAFKA_SEGMENT_BYTES": "log.segment.bytes",
     }

@@ -187,6 +187,7 @@ _IGNORED = (
 # variable is ignored anyway, so add one only if it is mistaken for a near miss or for security.
 _OF_IMAGES = Unsupported("""
     *.opts opts client.listener.name cluster.id create.topics.separator enable.kraft kraft.* log4j.* tools.log4j.*
+    daemon.* fetch.message.max.bytes logs.dirs zookeeper.connect.timeout.ms
     confluent.*.replicas confluent.*.replication.factor confluent.balancer.* confluent.schema.registry.url
     *_command *java_*opt* allow_plaintext_listener bitnami_debug cluster_id extra_args log_level tz
 """)

@@ -15,6 +15,7 @@ lazy import psutil
 
 from brokerdemo.cluster.up_options import PORT_MAX
 from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.common.open_files import files_needed
 from brokerdemo.common.suggestions import suggest
 from coordination.ports import check_free
 
@@ -135,7 +136,7 @@ def check_open_files(brokers: int, replicas: int = 0) -> str:
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft == resource.RLIM_INFINITY:
         return "no limit"
-    files = 128 + 8 * brokers + replicas  # connections to all others and to some clients, and a file for each log
+    files = files_needed(brokers, replicas)
     if soft >= files:
         return f"at most {soft} in each process"
     if hard == resource.RLIM_INFINITY or hard >= files:

@@ -40,6 +40,8 @@ def test_a_variable_stands_for_its_setting(text: str) -> None:
     [
         "KAFKA_HEAP_OPTS=-Xmx1g",
         "CLUSTER_ID=abc",
+        "KAFKA_LOGS_DIRS=/data",
+        "KAFKA_ZOOKEEPER_CONNECT_TIMEOUT_MS=6000",
         "KAFKA_CREATE_TOPICS=orders:3:1",
         "KAFKA_LISTENERS=INSIDE://:9092,NOSSL://:9093",
         "KAFKA_LISTENER_SECURITY_PROTOCOL_MAP=SSL:SSL,INSIDE:PLAINTEXT,SASL_SSL:SASL_SSL",
@@ -61,7 +63,7 @@ def test_an_ignored_setting_is_named_and_not_stored(text: str) -> None:
         ("num.partitions=2 broker.session.timeout.ms=9s", {"num.partitions": "2", "session.timeout.ms": "9000"}),
         ("session.timeout=9s\nzookeeper.session.timeout.ms=9000", {"session.timeout.ms": "9000"}),
         ("KAFKA_MAX_MESSAGE_BYTES=2000000", {"message.max.bytes": "2000000"}),
-        ("KAFKA_SEGMENT_BYTES=2000000", {"log.segment.bytes": "2000000"}),
+        ("KAFKA_CFG_SEGMENT_BYTES=2000000", {"log.segment.bytes": "2000000"}),
         ("KAFKA_GROUP_MIN_SESSION_TIMEOUT_MS=6000", {"group.min.session.timeout.ms": "6000"}),
         ("log.roll.jitter.hours=0", {"log.roll.jitter.hours": "0"}),
     ],

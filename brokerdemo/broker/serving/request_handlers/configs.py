@@ -205,7 +205,7 @@ def _is_listed(config: DescribeConfigsResourceResult) -> bool:
 
 def _cluster_size(cache: MetadataCache) -> int:
     """Return the number of brokers, including those that are down but still have replicas."""
-    return len({*cache.brokers, *cache.topics_per_broker})
+    return len({*cache.brokers, *cache.replicas_per_broker})
 
 
 def _capped(setting: Setting[Any], replicas: int) -> Setting[Any]:

@@ -6,6 +6,7 @@ passed to the controller, which elects the preferred replica or, if unclean, any
 Kafka counterparts: KafkaController.alterPartitionReassignments, KafkaController.electLeaders.
 """
 
+from collections import Counter
 from collections.abc import Collection, Mapping
 from dataclasses import replace
 
@@ -17,7 +18,7 @@ from brokerdemo.broker.core.controller import replica_moves
 from brokerdemo.broker.membership.registration import OUTCOME_UNKNOWN
 from brokerdemo.broker.serving.connection import PendingResponse, handles
 from brokerdemo.broker.serving.kafka_apis import KafkaApis, errors_in
-from brokerdemo.broker.serving.request_handlers.topics import change_topic, check_replicas
+from brokerdemo.broker.serving.request_handlers.topics import change_topic, check_open_files, check_replicas
 from brokerdemo.broker.znodes import NO_LEADER, UNTHROTTLED, ElectionRequest, ReplicaAssignment, Topic
 from brokerdemo.common.topic_partition import PartitionKey
 from brokerdemo.kafka.api.reassignments import (
@@ -68,12 +69,16 @@ async def _alter(apis: KafkaApis, asked: ReassignableTopic, throttle: int) -> Re
 
     def begin(topic: Topic) -> Topic:
         begun.clear()
+        added = Counter[int]()
         known = {*apis.metadata.brokers, *apis.metadata.absent_brokers()}
         for requested in asked.partitions:
             number = requested.partition_index
             result = results[number] = ReassignablePartitionResponse(partition_index=number)
             with errors_in(result):
                 moved = _moved(topic.partitions, requested, known, apis.metadata.draining.brokers)
+                new_brokers = set(moved.replicas) - set(topic.partitions[number].replicas)
+                check_open_files(apis, asked.name, {broker: added[broker] + 1 for broker in new_brokers})
+                added.update(new_brokers)
                 if moved.adding:
                     moved = replace(moved, throttle=max(throttle or moved.throttle or UNTHROTTLED, UNTHROTTLED))
                 if moved != topic.partitions[number]:

@@ -3,9 +3,10 @@
 Any broker can create or delete a topic: it writes the znodes, and the controller reacts to them.
 """
 
+import math
 import uuid
 from collections import Counter
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -14,7 +15,7 @@ import trio
 
 import coordination
 from brokerdemo.broker import znodes
-from brokerdemo.broker.core.controller.limits import check_partitions
+from brokerdemo.broker.core.controller.limits import CLUSTER_PARTITIONS_MAX, check_partitions
 from brokerdemo.broker.core.controller.model import (
     MULTI_BYTES_MAX,
     MULTI_OPERATIONS_MAX,
@@ -49,7 +50,8 @@ from brokerdemo.broker.settings.definitions import (
 from brokerdemo.broker.settings.model import TOPIC
 from brokerdemo.broker.znode_value import ZnodeValueError
 from brokerdemo.broker.znodes import Config, ReplicaAssignment, Topic, TopicRequest
-from brokerdemo.common.internal_topics import INTERNAL_TOPICS, OFFSETS_TOPIC, TRANSACTIONS_TOPIC
+from brokerdemo.common.internal_topics import INTERNAL_TOPICS, OFFSETS_TOPIC, OWN_TOPICS, TRANSACTIONS_TOPIC
+from brokerdemo.common.open_files import RESERVE_FILES, replicas_max
 from brokerdemo.common.plurals import plural, some
 from brokerdemo.kafka.api.topics import (
     CREATE_PARTITIONS,
@@ -74,6 +76,7 @@ from brokerdemo.kafka.api.topics import (
     DeleteTopicsResponse,
 )
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
+from brokerdemo.kafka.schema import NO_UUID
 from brokerdemo.kafka.server_connection import Request
 
 DEFAULT = -1
@@ -110,6 +113,7 @@ def check_topic(
             )
         _check_size(apis, name, len(assignment), max(map(len, assignment.values())))
         _check_assignment(apis, assignment)
+        check_open_files(apis, name, _per_broker(assignment.values()))
         return Topic(str(uuid.uuid4()), {p: ReplicaAssignment(r) for p, r in sorted(assignment.items())})
     present = apis.live.present
     if partitions == DEFAULT:
@@ -123,9 +127,11 @@ def check_topic(
         grows_to = wanted if wanted > replication_factor and name not in INTERNAL_TOPICS else 0
     if 1 <= replication_factor <= len(live):
         _check_size(apis, name, partitions, replication_factor)
+        check_open_files(apis, name, dict.fromkeys(live, math.ceil(partitions * replication_factor / len(live))))
         return Topic(str(uuid.uuid4()), request=TopicRequest(partitions, replication_factor), grows_to=grows_to)
     _check_size(apis, name, partitions, min(replication_factor, len(live) + len(absent)))
     placed = _place(apis, partitions, replication_factor)  # rejects a replication factor that is too high
+    check_open_files(apis, name, _per_broker(placed.values()))
     topic = Topic(str(uuid.uuid4()), {p: ReplicaAssignment(replicas) for p, replicas in placed.items()})
     return topic.leaving_out(absent)
 
@@ -135,13 +141,40 @@ def _size_of(topic: Topic) -> TopicRequest:
 
 
 def _check_size(apis: KafkaApis, name: str, partitions: int, replication_factor: int) -> None:
-    existing = {
-        topic.name: len(topic.partitions) for topic in apis.metadata.topics.values()
-    } | apis.metadata.being_created
+    existing = {topic.name: len(topic.partitions) for topic in apis.metadata.topics.values()}
+    existing |= {other: size.partitions for other, size in apis.metadata.being_created.items()}
     try:
         check_partitions(name, partitions, replication_factor, existing)
     except ValueError as error:
         raise rejections.invalid_partition_count(partitions, error) from None
+
+
+def _per_broker(partitions: Iterable[tuple[int, ...]]) -> Counter[int]:
+    return Counter(broker for replicas in partitions for broker in replicas)
+
+
+def check_open_files(apis: KafkaApis, name: str, added: Mapping[int, int]) -> None:
+    """Raise `KafkaError` unless each broker can open the logs of so many more replicas of the topic `name`.
+
+    Every request that adds replicas calls this. It assumes that all brokers have this one's limit, and that the topics
+    in progress will be spread evenly. Where that is wrong, `ReplicaManager` leaves the surplus replicas offline.
+    """
+    metadata = apis.metadata
+    brokers = max(len(metadata.brokers), 1)
+    limit = replicas_max(brokers) + (RESERVE_FILES if name in OWN_TOPICS else 0)
+    if limit > 2 * CLUSTER_PARTITIONS_MAX:
+        return  # no cluster is that large, and the count is slow for thousands of new topics
+    in_progress = 0
+    for other, size in metadata.being_created.items():
+        placed = len(metadata.topics[other].partitions) if other in metadata.topics else 0
+        in_progress += (size.partitions - placed) * size.replication_factor if other != name else 0
+    for broker, count in added.items():
+        if (total := metadata.replicas_per_broker[broker] + in_progress // brokers + count) > limit:
+            raise KafkaError(
+                ErrorCode.POLICY_VIOLATION,
+                f"with topic {name}, broker {broker} would have {total} replicas, but it can open the files of only "
+                f"{max(limit, 0)}: ask for fewer, delete a topic, or start the brokers with a higher ulimit -n",
+            )
 
 
 def _place(apis: KafkaApis, partitions: int, replication_factor: int) -> dict[int, tuple[int, ...]]:
@@ -211,7 +244,7 @@ class _Creation:
         self.writes = [Create(znodes.topic_path(self.name), self.topic.encode())]
         if self.config:
             self.writes.insert(0, Create(znodes.topic_config_path(self.name), Config(self.config).encode()))
-        self.apis.metadata.being_created[self.name] = _size_of(self.topic).partitions
+        self.apis.metadata.being_created[self.name] = _size_of(self.topic)
 
     def release(self) -> None:
         self.apis.metadata.being_created.pop(self.name, None)
@@ -332,10 +365,7 @@ async def create_topics(apis: KafkaApis, request: Request[CreateTopicsRequest], 
                 if mentions[asked.name] > 1:
                     raise KafkaError(ErrorCode.INVALID_REQUEST, f"topic {asked.name} is named twice")
                 valid.append((creation := _validated(apis, asked), result))
-                if body.validate_only:
-                    creation.release()
-                else:
-                    releases.callback(creation.release)
+                releases.callback(creation.release)
             if count % TOPICS_PER_TURN == 0:
                 await trio.lowlevel.checkpoint()
         if not body.validate_only:
@@ -354,6 +384,8 @@ async def create_topics(apis: KafkaApis, request: Request[CreateTopicsRequest], 
 def _validated(apis: KafkaApis, asked: CreatableTopic) -> _Creation:
     """Return the topic that a client has asked for. Raise `KafkaError` if the topic or a setting is invalid."""
     assignment = {assignment.partition_index: tuple(assignment.broker_ids) for assignment in asked.assignments}
+    if len(assignment) < len(asked.assignments):
+        raise KafkaError(ErrorCode.INVALID_REPLICA_ASSIGNMENT, "a partition has two assignments; give it one")
     topic = check_topic(apis, asked.name, asked.num_partitions, asked.replication_factor, assignment)
     if empty := [config.name for config in asked.configs if config.value is None]:
         raise KafkaError(ErrorCode.INVALID_CONFIG, f"{empty[0]} needs a value")
@@ -391,7 +423,9 @@ async def delete_topics(apis: KafkaApis, request: Request[DeleteTopicsRequest], 
             name = topic.name if topic.name is not None else apis.metadata.names.get(topic.topic_id)
             result = DeletableTopicResult(name=name, topic_id=topic.topic_id)
             results.append(result)
-            if name is None:
+            if topic.name is not None and topic.topic_id != NO_UUID:
+                result.error_code, result.error_message = ErrorCode.INVALID_REQUEST, "give a name or an id, not both"
+            elif name is None:
                 result.error_code = ErrorCode.UNKNOWN_TOPIC_ID
             else:
                 nursery.start_soon(partial(_delete, apis, name, body.timeout_ms / 1000, result))
@@ -424,9 +458,11 @@ async def create_partitions(
     """Add partitions to topics, and respond when each has a leader. The client may specify their replicas."""
     asked = {topic.name: topic for topic in request.body.topics}
     results = {name: CreatePartitionsTopicResult(name=name) for name in asked}
-    async with trio.open_nursery() as nursery:
-        for name, topic in asked.items():
-            nursery.start_soon(partial(_add_partitions, apis, request.body, topic, results[name]))
+    with ExitStack() as releases:
+        async with trio.open_nursery() as nursery:
+            for name, topic in asked.items():
+                releases.callback(apis.metadata.being_created.pop, name, None)  # `_grown` adds it
+                nursery.start_soon(partial(_add_partitions, apis, request.body, topic, results[name]))
     pending.answer(CreatePartitionsResponse(results=list(results.values())))
 
 
@@ -446,7 +482,7 @@ async def _add_partitions(
 
 
 def _grown(apis: KafkaApis, asked: CreatePartitionsTopic, topic: Topic) -> Topic:
-    """Return the topic with the new partitions. Raises `KafkaError`."""
+    """Return the topic with the new partitions, and count them toward the limits. Raises `KafkaError`."""
     present = len(topic.partitions)
     added = asked.count - present
     if added <= 0:
@@ -470,6 +506,8 @@ def _grown(apis: KafkaApis, asked: CreatePartitionsTopic, topic: Topic) -> Topic
         if len(placed[present]) != replication_factor:
             reason = f"partition {present} needs {plural(replication_factor, 'replica')}, as the others have"
             raise rejections.uneven_assignment(len(placed[present]), replication_factor, reason)
+    check_open_files(apis, asked.name, _per_broker(placed.values()))
+    apis.metadata.being_created[asked.name] = TopicRequest(asked.count, replication_factor)
     new = {number: ReplicaAssignment(replicas) for number, replicas in placed.items()}
     hashed_partitions = topic.hashed_partitions or (present if asked.name in INTERNAL_TOPICS else 0)
     return replace(topic, partitions={**topic.partitions, **new}, hashed_partitions=hashed_partitions)
