@@ -15,10 +15,10 @@ from brokerdemo.testing.judge.verdict import VOCABULARY, parse_accepted
 lazy from brokerdemo.cli import scenario_run
 lazy from brokerdemo.cluster.external import dry_run
 lazy from brokerdemo.cluster.external.commands import ExternalOptions
-lazy from brokerdemo.scenario import discovery, external_run, runner
+lazy from brokerdemo.scenario import checkout, discovery, external_run, runner
 lazy from brokerdemo.scenario.declare import Scenario
 lazy from brokerdemo.scenario.discovery import find
-lazy from brokerdemo.scenario.variants import parse_flags, variants_of
+lazy from brokerdemo.scenario.variants import parse_flags, variants_of, varied_options
 
 
 def add(app: typer.Typer) -> None:
@@ -139,6 +139,7 @@ class ExperimentFlags(NamedTuple):
 
 @opt.with_option_groups
 def run(
+    context: typer.Context,
     names: Annotated[
         list[str],
         typer.Argument(
@@ -223,7 +224,9 @@ def run(
     Args:
         NAME|FILE: A name selects the scenario with that name, or else all scenarios in the file with that name.
             Scenarios in `./scenarios` come before the built-in ones. `FILE::NAME` selects one scenario of a file.
-        --out: The run replaces earlier results there, and refuses to replace any other file.
+        --out: Earlier results there, or in the file of `--junit`, move to the state directory. The command refuses to
+            replace any other file, or to write where another command is writing. If a report cannot be written, a
+            pass exits with 7.
         --repeat: With several variants the default is at least 6, and with `--against` at least 10. A ratio that is
             undecided gets further runs.
         --vary: The cluster's options are those of `@scenario`, and `partitions` and `replication-factor` of its
@@ -231,11 +234,11 @@ def run(
             its annotation or default gives its type. `+` separates the items of one value, as in `kinds=kill+pause`.
             A name replaces the same one in the scenario's `vary`. With `--on` or `--bootstrap`, only the load,
             settings and parameters can vary, and with `--bootstrap` also the topics. The limit is 100 variants.
-        --against: The other checkout runs its own file at the scenario's path, or ours in that place. It uses the
-            brokerdemo of its `.venv`, or the package in its top directory, or else ours. Its top directory, its `src`
-            and its counterparts of our `sys.path` come first for imports, and it is refused if it still imports a
-            module of ours. Its thresholds and assertions are not judged. With `--vary`, each variant is compared with
-            the same variant there. `--against .` shows how much equal code differs.
+        --against: Each checkout runs the brokerdemo in its top directory, or else that of its `.venv`, or else the
+            running one. Its top directory, its `src` and its counterparts of `sys.path` come first for imports, and it
+            is refused if it still imports a module of the other. The baseline runs its own file at the scenario's path,
+            or ours in that place, and is ended if it hangs. Its thresholds and assertions are not judged. With
+            `--vary`, each variant is compared with the same one there. `--against .` shows how much equal code differs.
         --for: The cluster is healed and measured after each run, and keeps its records, topics and settings. A failed
             assertion ends the soak, and a loss does not. Each variant gets this time, one after the other. The runs
             are kept in a file until the end, and the supervisor keeps only its latest 10,000 events and 1,000 faults.
@@ -249,24 +252,16 @@ def run(
             if the guards would refuse to stop any one broker, or any set of as many as the scenario declares in `away`.
     """
     bootstrap = external_flags.bootstrap
-    _refuse_combinations(
-        on=on,
-        bootstrap=bootstrap,
-        against=experiment.against,
-        for_=experiment.for_,
-        repeat=repeat,
-        only_run=only_run,
-        self_test=self_test,
-    )
+    _refuse_unusable(context)
     for_ms = opt.duration_ms(experiment.for_, "--for")
     if for_ms == 0:
         raise opt.usage("--for needs a time that is longer than 0", "--for 5m")
     if dry_run and not bootstrap:
         raise opt.usage("--dry-run requires --bootstrap", "--bootstrap HOST:PORT")
     wanted = runner.RunOptions(
-        repeat=opt.whole_if_given(repeat, "--repeat"),
+        repeat=opt.whole_if_given(repeat, "--repeat", least=1),
         seed=opt.whole_if_given(seed, "--seed"),
-        only_run=opt.whole_if_given(only_run, "--only-run"),
+        only_run=opt.whole_if_given(only_run, "--only-run", least=1),
         thresholds=tuple(threshold or ()),
         accept=parse_accepted(accept or (), "scenario"),
         out=Path(out) if out else None,
@@ -280,18 +275,24 @@ def run(
         budget_ms=opt.duration_ms(experiment.budget, "--budget") or 0,
         for_ms=for_ms,
     )
-    scenarios = [scenario for name in names for scenario in discovery.find(name)]
+    if wanted.against:
+        checkout.both_sides(wanted.against)[0].enter()
+    scenarios = discovery.find_all(names)
     running = "--on" if on else "--bootstrap" if bootstrap else ""
     if running:
         external_options.refuse_for_running_cluster(running, kafka_version=kafka_version, like_kafka=like_kafka)
     else:
         scenarios = _with_behaviour(scenarios, kafka_version, like_kafka)
     variants = _applicable(_variants(scenarios, experiment.vary or [], running))
+    for name in sorted({name for variant in variants for name in varied_options(variant)} & _BEHAVIOUR):
+        if context.params[name] not in (None, ""):
+            raise opt.usage(f"{_option(name)} cannot apply, because it is varied", f"--vary {_option(name)[2:]}=VALUE")
+    experiments = scenario_run.experiments_of(variants, wanted)
     if dry_run and wanted.external is not None:
-        runs = 1 if self_test or wanted.only_run else wanted.repeat
-        raise typer.Exit(max(_dry_run(variant, wanted.external, runs, as_json) for variant in variants))
+        planned = [(it.scenario, 1 if wanted.only_run else it.repeat) for one in experiments for it in one.results]
+        raise typer.Exit(max(_dry_run(variant, wanted.external, runs, as_json) for variant, runs in planned))
     files = scenario_run.ReportFiles(junit, experiment.markdown, experiment.plot)
-    raise typer.Exit(scenario_run.run_all(variants, wanted, files, as_json=as_json))
+    raise typer.Exit(scenario_run.run_all(experiments, wanted, files, as_json=as_json))
 
 
 def _behaviour_words(kafka_version: str, like_kafka: bool | None) -> list[str]:
@@ -311,14 +312,27 @@ _CONFLICTS = {
     ("for_", "repeat"): "both say how many runs to make",
     ("for_", "only_run"): "both say how many runs to make",
     ("for_", "self_test"): "a self-test makes one run",
+    ("repeat", "self_test"): "a self-test makes one run",
 }
+_BEHAVIOUR = {"kafka_version", "like_kafka"}
 
 
-def _refuse_combinations(**given: object) -> None:
+def _refuse_unusable(context: typer.Context) -> None:
+    """Raise a usage error for an option that would have no effect."""
+    given = context.params
     for pair, why in _CONFLICTS.items():
         if all(given[name] for name in pair):
-            options = " and ".join(f"--{name.rstrip('_').replace('_', '-')}" for name in pair)
+            options = " and ".join(map(_option, pair))
             raise opt.usage(f"{options} cannot be combined: {why}", "leave out one of the two options")
+    for name in ("against", "on", "bootstrap"):  # as from a shell variable that is not set
+        if not given[name] and getattr(context.get_parameter_source(name), "name", "") == "COMMANDLINE":
+            raise opt.usage(f"{_option(name)} is empty", "give it a value, or leave it out")
+    if (cluster := context.find_root().params["cluster"]) not in ("", given["on"]):
+        raise opt.usage("--cluster does not select the cluster of a scenario", f"--on {cluster}")
+
+
+def _option(name: str) -> str:
+    return f"--{name.rstrip('_').replace('_', '-')}"
 
 
 def _variants(scenarios: list[Scenario], vary: list[str], running: str) -> list[Scenario]:

@@ -14,17 +14,17 @@ from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.app import Interrupted, cleaning_up_first
 from brokerdemo.cli.report_files import write_report
 from brokerdemo.cluster.external.supervisor import DrillInterrupted
-from brokerdemo.common.durations import clock, format_ms
+from brokerdemo.common.durations import clock
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.plurals import plural
-from brokerdemo.scenario import discovery, exports, picture, report, table_lines
+from brokerdemo.scenario import exports, picture, report, rerun, result_files, table_lines
 from brokerdemo.scenario.declare import Scenario
 from brokerdemo.scenario.experiment import Experiment
 from brokerdemo.scenario.result import Result, worst_of
 from brokerdemo.scenario.run import Run
 from brokerdemo.scenario.runner import RunOptions
 from brokerdemo.scenario.table import Table, table_by_fault_kind, tables_of
-from brokerdemo.scenario.thresholds import ThresholdError, parse_flag
+from brokerdemo.scenario.thresholds import ThresholdError
 
 RUN_LINES_MAX: Final = 5
 """More runs get one line of progress instead of a line each."""
@@ -44,7 +44,7 @@ class ReportFiles(NamedTuple):
     def plot_format(self) -> str:
         return Path(self.plot).suffix.lower().removeprefix(".")
 
-    def prepare(self) -> None:
+    def check(self, out: Path | None) -> None:
         """Raise ClusterError now for a file that could not be written after the runs."""
         # A user who forgets the file's name would otherwise change the next argument's file.
         if self.markdown and Path(self.markdown).suffix.lower() not in _TEXT_SUFFIXES:
@@ -54,20 +54,32 @@ class ReportFiles(NamedTuple):
         if self.plot and not picture.is_available():
             do = f"{shlex.quote(sys.executable)} -m pip install matplotlib"
             raise ClusterError(Code.ENVIRONMENT, "--plot needs matplotlib", "it is in the extra `plot`", do)
+        paths = [Path(path).resolve() for path in filter(None, self)]
+        taken = {out.resolve() / name for name in result_files.SIGNATURES.keys() - {"junit.xml"}} if out else set()
+        if clash := [path for path in paths if path in taken or (paths.count(path) > 1 and not path.is_char_device())]:
+            raise opt.usage(f"two reports would be written to {clash[0]}", "give each report its own file")
         for path in filter(None, [self.markdown, self.plot]):
             existed = Path(path).exists()
             _write(path, "ab", b"")
             if not existed:
                 Path(path).unlink()
-        if self.junit:
-            write_report(Path(self.junit), exports.junit())
 
-    def save(self, results: Sequence[Result]) -> None:
-        if self.junit:
+    def save(self, results: Sequence[Result]) -> list[ClusterError]:
+        """Write each file. Return an error for each one that could not be written, here or among the results."""
+        errors = [error for result in results for error in result.unwritten.values()]
+        for kind in (kind for kind, path in self._asdict().items() if path):
+            try:
+                self._save(kind, results)
+            except ClusterError as error:
+                errors.append(error)
+        return errors
+
+    def _save(self, kind: str, results: Sequence[Result]) -> None:
+        if kind == "junit":
             write_report(Path(self.junit), exports.junit(*results))
-        if self.markdown:
+        elif kind == "markdown":
             _write(self.markdown, "ab", f"\n{exports.markdown(results)}".encode())
-        if self.plot:
+        else:
             _write(self.plot, "wb", picture.drawn(results, self.plot_format))
 
 
@@ -80,43 +92,49 @@ def _write(path: str, mode: str, content: bytes) -> None:
         raise ClusterError(Code.ENVIRONMENT, f"{path} cannot be written", str(error.strerror)) from None
 
 
-def run_all(variants: Sequence[Scenario], wanted: RunOptions, files: ReportFiles, *, as_json: bool) -> int:
-    """Run the variants of some scenarios, and return the exit code."""
-    experiments = _experiments(variants, wanted)
-    files.prepare()
-    output = _Output(wanted, as_json)
-    codes, results = [], []
+def run_all(experiments: Sequence[Experiment], wanted: RunOptions, files: ReportFiles, *, as_json: bool) -> int:
+    """Run experiments, and return the exit code. A pass whose report could not be written gets `ENVIRONMENT`."""
+    files.check(wanted.out)
+    results = [result for experiment in experiments for result in experiment.results]
+    places = [wanted.out, *(result.directory for result in results)] if wanted.out else []
+    with result_files.claimed(list(dict.fromkeys(places)), Path(files.junit) if files.junit else None) as aside:
+        if aside:
+            screen.warn(f"the earlier results of --out or --junit are replaced, and kept in {aside}")
+        if files.junit:
+            write_report(Path(files.junit), exports.junit())
+        try:
+            code = _run(experiments, wanted, _Output(wanted, as_json))
+        finally:
+            finished = [result for result in results if result.finished]
+            errors = files.save(finished) if finished else []
+            for error in errors:
+                screen.fail(error)
+    return code or (Code.ENVIRONMENT if errors else Code.OK)
+
+
+def _run(experiments: Sequence[Experiment], wanted: RunOptions, output: _Output) -> int:
+    codes, results = [], list[Result]()
     # Only a run can say in which state it has left an external cluster.
     left = "" if wanted.external else f"; the scenario's cluster {'keeps running' if wanted.cluster else 'is gone'}"
     try:
         with cleaning_up_first(f"\nStopped{left}."):
             for experiment in experiments:
+                if any(result.not_restored for result in results):
+                    screen.warn(f"{experiment.results[0].name} is not run, because the cluster is not restored")
+                    continue
                 results += experiment.results
                 codes.append(output.run(experiment))
-                if any(result.not_restored for result in results):
-                    break
     except DrillInterrupted as interruption:
         raise Interrupted(f"\nStopped; {interruption}") from None
-    finally:
-        if finished := [result for result in results if result.finished]:
-            files.save(finished)
     if len(codes) > 1 and not wanted.self_test:
-        output.print_lines(["", *(report.verdict_line(it, output.paint) for it in sorted(results, key=_severity))])
+        by_severity = sorted(results, key=lambda result: result.severity)
+        output.print_lines(["", *(report.verdict_line(result, output.paint) for result in by_severity)])
     return max(codes) if wanted.self_test else worst_of(results).exit_code
 
 
-def _severity(result: Result) -> int:
-    return result.severity
-
-
-def _experiments(variants: Sequence[Scenario], wanted: RunOptions) -> list[Experiment]:
+def experiments_of(variants: Sequence[Scenario], wanted: RunOptions) -> list[Experiment]:
     """Return one experiment if there is something to compare, and otherwise one for each scenario."""
-    files_by_name: dict[str, Path] = {}
-    is_one = wanted.against is not None or len({variant.story for variant in variants}) < len(variants)
-    for variant in variants:
-        first = files_by_name.setdefault(variant.name, variant.file)
-        if first.resolve() != variant.file.resolve() and (is_one or wanted.out):
-            raise opt.usage(f"both {first} and {variant.file} have a scenario {variant.name}", "rename one of them")
+    is_one = wanted.against is not None or len({variant.name for variant in variants}) < len(variants)
     try:
         if is_one or len(variants) == 1:
             return [Experiment(variants, wanted)]
@@ -212,14 +230,16 @@ class _Output:
         if experiment.has_table:
             for table in tables_of(results):
                 self._print_table(table)
-            self.print_lines([report.conditions(results[0].environment)])
+            self.print_lines([report.conditions(results[0].environment), *report.code_lines(results)])
             self.print_lines([line for result in results for line in report.variant_lines(result, paint)])
         else:
             self.print_lines(report.lines(results[0], paint))
         names = "report.html,result.json,junit.xml,runs.csv" + ("" if experiment.has_table else ",events.ndjson")
         self.print_lines([f"results  {experiment.directory}/{{{names}}}"])
         if not self._wanted.self_test:
-            self.print_lines(self._rerun_lines(worst_of(results)))
+            worst = worst_of(results)
+            if worst.trouble and not (worst.is_interrupted or worst.checkout or self._wanted.external):
+                self.print_lines([f"rerun    {rerun.command([worst], self._wanted)}"])
             self.print_lines(
                 report.verdict_lines(results, paint)
                 if experiment.has_table
@@ -242,43 +262,3 @@ class _Output:
             return Code.OK
         self.print_lines([f"self-test FAILED: {what} instead of {Code.THRESHOLD}"])
         return Code.SCENARIO_BROKEN
-
-    def _rerun_lines(self, result: Result) -> list[str]:
-        """Return the command that repeats a result that has not passed, unless it is the one that was typed."""
-        has_failed_run = any(run.trouble for run in result.runs)
-        has_ratio = any(not verdict.passed and verdict.threshold.is_ratio for verdict in result.verdicts)
-        has_failed_here = result.trouble and not result.is_interrupted and not result.checkout
-        if not has_failed_here or self._wanted.external:
-            return []
-        if has_ratio and not has_failed_run:
-            return []
-        return [f"rerun    {opt.command('scenario', 'run', *_rerun_words(result, self._wanted))}"]
-
-
-def _rerun_words(result: Result, wanted: RunOptions) -> Iterator[object]:
-    """Yield the arguments that repeat a failed result: its first failed run, or all runs if a threshold has failed."""
-    scenario = result.scenario
-    yield from (discovery.selector_of(scenario), "--seed", result.seed)
-    failed = [run.number for run in result.runs if run.trouble]
-    if wanted.for_ms:
-        yield from ("--for", format_ms(wanted.for_ms))
-    elif wanted.only_run or (failed and result.repeat > 1):
-        yield from ("--only-run", wanted.only_run or failed[0])
-    elif result.repeat != scenario.repeat:
-        yield from ("--repeat", result.repeat)
-    for name, value in scenario.variant.items():
-        yield from ("--vary", f"{name}={value}")
-    for text in wanted.thresholds:
-        if not parse_flag(text).is_ratio:
-            yield from ("--threshold", text)
-    for finding in sorted(wanted.accept):
-        yield from ("--accept", finding)
-    if wanted.cluster is not None:
-        yield from ("--on", wanted.cluster, *["--dedicated"] * wanted.dedicated)
-        return
-    if scenario.kafka_version:
-        yield from ("--kafka-version", scenario.kafka_version)
-    if scenario.like_kafka:
-        yield "--like-kafka"
-    elif "--no-like-kafka" in wanted.passed_on:
-        yield "--no-like-kafka"

@@ -10,14 +10,16 @@ from typing import Final, NamedTuple
 
 from brokerdemo.observe.metrics import Kind
 from brokerdemo.scenario.failover_stages import STAGES
-from brokerdemo.scenario.intervals import Estimate, ratio_of
+from brokerdemo.scenario.intervals import Estimate, ratio_of, ratio_of_means
 from brokerdemo.scenario.run import Run
-from brokerdemo.scenario.thresholds import Threshold, ThresholdVerdict, missing_note, number
+from brokerdemo.scenario.thresholds import Threshold, ThresholdVerdict, aggregate, missing_note, number
 
 type Pairs = Sequence[tuple[Run, Run]]
 """Each run, with the baseline's run of the same number."""
 PAIRS_MIN: Final = 8
 """Fewer pairs give no interval, however clear they are."""
+STEADY_SPREAD: Final = 1.25
+"""A count is steady if its greatest value on each side is at most so many times its least."""
 STAGE_METRICS: Final = ("recovery_ms", "writable_ms", "first_ack_ms", "unavailable_ms")
 """The metrics that span the stages of a failover."""
 
@@ -38,13 +40,20 @@ def paired(runs: Sequence[Run], baseline: Sequence[Run]) -> Pairs:
 def ratio(
     pairs: Pairs, metric: str, kind: Kind, fault_kind: str = "", limit: float = math.inf
 ) -> tuple[Estimate | None, int]:
-    """Return the ratio and its number of pairs. A run that has several values counts with their total or mean."""
-    of_run = math.fsum if kind == "count" else statistics.fmean
-    values = [[[sample.value for sample in run.samples_of(metric, fault_kind)] for run in pair] for pair in pairs]
-    of_pairs = [(of_run(ours), of_run(theirs)) for ours, theirs in values if ours and theirs]
-    if not of_pairs or min(map(min, of_pairs)) < 0:
-        return None, len(of_pairs)
-    return ratio_of(of_pairs, limit), len(of_pairs)
+    """Return the ratio and its number of pairs. A run that has several values counts with their total or mean.
+
+    The typical ratio within a pair is robust against a busy moment, because it discounts the unusual runs. For a rate,
+    a count that varies, or a time that is sometimes 0, those runs are what matters. They get the ratio of the means.
+    """
+    aggregation = "avg" if kind == "ms" else kind
+    samples = [[run.samples_of(metric, fault_kind) for run in pair] for pair in pairs]
+    values = [(aggregate(aggregation, a, kind), aggregate(aggregation, b, kind)) for a, b in samples if a and b]
+    telling = [pair for pair in values if any(pair)]  # two zeros fit every ratio
+    if not telling or min(map(min, telling)) < 0:
+        return None, len(values)
+    is_steady = all(max(side) <= STEADY_SPREAD * min(side) for side in zip(*values, strict=True))
+    is_typical = all(map(all, telling)) and (kind == "ms" or (kind == "count" and is_steady))
+    return ratio_of(telling, limit) if is_typical else ratio_of_means(telling), len(values)
 
 
 def judge_ratio(threshold: Threshold, pairs: Pairs, kind: Kind) -> ThresholdVerdict:
@@ -64,7 +73,8 @@ def judge_ratio(threshold: Threshold, pairs: Pairs, kind: Kind) -> ThresholdVerd
     if missing := [value for _, run in pairs for value in run.missing_of(metric, fault_kind)]:
         return verdict(f"in the baseline, {missing_note(missing, n)}", is_judged=False)
     if estimate is None:
-        return verdict("a negative value has no ratio" if n else "no pair of runs has measured it", is_judged=False)
+        why = "values that are all 0, or negative, have no ratio; limit the value, or raise --repeat"
+        return verdict(why if n else "no pair of runs has measured it", is_judged=False)
     interval = f"{estimate.confidence:.0%} interval {interval_text(estimate, '', [threshold])}"
     ends_met = [threshold.is_met_by(estimate.low), threshold.is_met_by(estimate.high)]
     if all(ends_met):

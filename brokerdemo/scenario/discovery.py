@@ -38,11 +38,15 @@ def load_file(path: Path) -> list[Scenario]:
             Code.SCENARIO_BROKEN, f"{path} cannot be loaded", explain(error, path), f"correct {path}"
         ) from error
     kept = [value for value in vars(module).values() if isinstance(value, Scenario) and value.file.name == path.name]
-    names = {declared.name for declared in kept}
-    if replaced := [declared.name for declared in declarations if declared.name in names and declared not in kept]:
-        what, why = f"{path} declares {replaced[0]} more than once", "only the last declaration would run"
+    kept = list({id(declared): declared for declared in kept}.values())  # a scenario may have an alias
+    names = [declared.name for declared in (*kept, *(it for it in declarations if it not in kept))]
+    if repeated := [name for name in names if names.count(name) > 1]:
+        what, why = f"{path} declares {repeated[0]} more than once", "one declaration would hide the other"
         do = "give each its own name, or declare one with vary={'session_timeout': ['1s', '3s']}"
         raise ClusterError(Code.SCENARIO_BROKEN, what, why, do)
+    if unreachable := names[len(kept) :]:
+        what, why = f"{path} declares {unreachable[0]}, which would not run", "no global variable of the file holds it"
+        raise ClusterError(Code.SCENARIO_BROKEN, what, why, "declare it at the top level, with @scenario outermost")
     return kept
 
 
@@ -59,6 +63,17 @@ def files() -> list[Path]:
 def is_scenario_file(path: Path) -> bool:
     """Return True if the name of a file in a `scenarios` directory marks it as neither private nor a pytest file."""
     return not path.name.startswith(("_", "test_")) and path.name != "conftest.py"
+
+
+def find_all(words: Sequence[str]) -> list[Scenario]:
+    """Return the scenarios that these words select. Raise ClusterError if no report could tell two of them apart."""
+    by_name: dict[str, Scenario] = {}
+    for found in (found for word in words for found in find(word)):
+        if first := by_name.get(found.name):
+            what = f"both {first.file} and {found.file} have a scenario {found.name}"
+            raise ClusterError(Code.USAGE, what, "", "rename one of them, or run one with --repeat")
+        by_name[found.name] = found
+    return list(by_name.values())
 
 
 def find(word: str) -> list[Scenario]:

@@ -18,7 +18,7 @@ from typing import Final
 
 from brokerdemo.cluster import state_dir
 from brokerdemo.scenario import result_files
-from brokerdemo.scenario.checkout import Checkout, CheckoutRunner
+from brokerdemo.scenario.checkout import Baseline, CheckoutRunner
 from brokerdemo.scenario.declare import Scenario
 from brokerdemo.scenario.result import Result
 from brokerdemo.scenario.run import Run
@@ -41,11 +41,11 @@ class Experiment:
 
     def __init__(self, variants: Sequence[Scenario], options: RunOptions) -> None:
         self._options = options
-        self._checkout = Checkout(options.against) if options.against else None
+        self._checkout = Baseline(options.against) if options.against else None
         self.has_table = len(variants) > 1 or self._checkout is not None
         """True if there are several results, each in a subdirectory."""
         name = variants[0].name if self.has_table else _file_name(variants[0])
-        moment = f"{datetime.now():%Y%m%d-%H%M%S}"
+        moment = f"{datetime.now():%Y%m%d-%H%M%S.%f}"
         self.directory = options.out or state_dir.home() / "runs" / f"{name}-{moment}-{os.getpid()}"
         self._places = count(1)
         self._groups = list(self._groups_of(variants))
@@ -72,7 +72,7 @@ class Experiment:
                 raise ThresholdError(f"{ratios[0].label} needs a baseline: add --against DIR, or --vary NAME=A,B")
             yield [baseline, *others]
 
-    def _runner(self, scenario: Scenario, checkout: Checkout | None = None) -> Runner:
+    def _runner(self, scenario: Scenario, checkout: Baseline | None = None) -> Runner:
         options = self._options
         at_least = RUNS_FOR_RATIO if self._checkout else RUNS_FOR_MEDIAN if self.has_table else scenario.repeat
         repeat = 1 if options.self_test else options.repeat or max(scenario.repeat, at_least)
@@ -83,7 +83,9 @@ class Experiment:
 
     def run(self, progress: Progress = lambda result, run: None) -> None:
         """Make the runs, judge them, and write the results. That is also done after an interruption."""
-        result_files.begin(self.directory, self.results)
+        result_files.save(self.directory, self.results)  # with the status `running`, before anything can fail
+        if errors := [error for result in self.results for error in result.unwritten.values()]:
+            raise errors[0]
         try:
             with ExitStack() as stack:
                 for runner in (runner for group in self._groups for runner in group):
@@ -98,7 +100,7 @@ class Experiment:
             for result in self.results:
                 result.is_interrupted = sys.exception() is not None
                 result.finish()
-            result_files.finish(self.directory, self.results)
+            result_files.finish(self.directory, self.results, self._options)
 
     def _soak(self, for_ms: int, progress: Progress) -> None:
         for runner in (runner for group in self._groups for runner in group):

@@ -13,9 +13,10 @@ from typing import Any, Final
 from brokerdemo.common.visible_text import visible_line
 from brokerdemo.observe.junit import Case, CaseResult, Suite, document
 from brokerdemo.scenario import report
+from brokerdemo.scenario.intervals import CONFIDENCE_MIN
 from brokerdemo.scenario.result import Result, worst_of
 from brokerdemo.scenario.table import Table, tables_of, verdict_word
-from brokerdemo.scenario.thresholds import ThresholdVerdict, finite
+from brokerdemo.scenario.thresholds import ThresholdVerdict
 from brokerdemo.testing.judge.verdict import Verdict
 
 EXPERIMENT_SCHEMA: Final = "brokerdemo.experiment/1"
@@ -42,7 +43,8 @@ def _test_suite(result: Result) -> Suite:
     tag: CaseResult = "" if story is None else "error" if story.kind in ("could_not_run", "not_judged") else "failure"
     accepted = [f"accepted: {sentence}" for sentence in result.accepted().values()]
     output = "\n".join([*report.metric_lines(result, result.samples()), *accepted])
-    cases = [_case("story", tag, story.message if story else "", took_s, output)]
+    others = [f"run {run.number}: {run.trouble.message}" for run in result.runs if run.trouble and run.trouble != story]
+    cases = [_case("story", tag, "\n\n".join([story.message, *others]) if story else "", took_s, output)]
     cases += [_threshold_case(result, verdict) for verdict in result.verdicts]
     for verdict in result.skipped_verdicts():
         cases.append(_case(verdict.threshold.label, "skipped", f"{report.SKIPPED}; {_measured(result, verdict)}"))
@@ -100,7 +102,7 @@ def _spreadsheet_text(text: str) -> str:
 
 
 def markdown(results: Sequence[Result]) -> str:
-    """Return a summary for a pull request: the verdict, the table, and each threshold with its value."""
+    """Return a summary for a pull request: the verdict, the table, and each threshold with its value and reason."""
     names = ", ".join(map(_code, dict.fromkeys(result.scenario.name for result in results)))
     blocks = [f"### {verdict_word(worst_of(results[::-1])).capitalize()}: {names}"]
     for table in tables_of(results):
@@ -108,6 +110,7 @@ def markdown(results: Sequence[Result]) -> str:
     thresholds = [
         [_code(result.name), _code(verdict.threshold.label), result.value_of(verdict), _outcome(verdict)]
         for result in results
+        if report.shows_thresholds(result)
         for verdict in result.verdicts
     ]
     if thresholds:
@@ -116,11 +119,12 @@ def markdown(results: Sequence[Result]) -> str:
         blocks += map(_code, report.soak_lines(result))
         if result.trouble or result.accepted() or result.warnings():
             blocks.append(_code(report.verdict_line(result, lambda text, _role: text)))
-    return "\n\n".join(blocks) + "\n"
+    return "\n\n".join([*blocks, *map(_code, report.code_lines(results))]) + "\n"
 
 
 def _outcome(verdict: ThresholdVerdict) -> str:
-    return "passed" if verdict.passed else "**failed**" if verdict.is_judged else "**not judged**"
+    word = "passed" if verdict.passed else "**failed**" if verdict.is_judged else "**not judged**"
+    return f"{word} {_code(verdict.note)}".rstrip()
 
 
 def _markdown_table(table: Table) -> str:
@@ -158,7 +162,9 @@ def experiment_json(directory: Path, results: Sequence[Result]) -> dict[str, Any
     rows = []
     for table in tables_of(results):
         for row in table.rows:
-            median = row.median and {name: finite(value) for name, value in row.median._asdict().items()}
+            median = row.median and row.median._asdict()
+            if median and median["confidence"] < CONFIDENCE_MIN:
+                median |= {"low": None, "high": None}
             summary = {"main_metric": table.metric, "median": median, "stages_ms": row.stages}
             rows.append(row.result.as_json(has_runs=False) | summary)
     return {

@@ -13,10 +13,11 @@ from urllib.parse import quote
 from brokerdemo.cluster.external import drill_report
 from brokerdemo.common.visible_text import visible_line
 from brokerdemo.dashboard.recording import Recording, page_with
-from brokerdemo.scenario import picture, report
+from brokerdemo.scenario import picture, report, rerun
 from brokerdemo.scenario.failover_stages import STAGES
 from brokerdemo.scenario.result import Result, worst_of
 from brokerdemo.scenario.run import Run
+from brokerdemo.scenario.runner import RunOptions
 from brokerdemo.scenario.table import Row, Table, tables_of, verdict_word
 
 REPLAYS_MAX: Final = 10
@@ -27,6 +28,7 @@ _STYLE: Final = """<style>
 #summary :is(th, td) { padding: 0.15rem 0.7rem; text-align: right; white-space: nowrap; vertical-align: bottom; }
 #summary thead { border-bottom: 1px solid var(--line); }
 #summary .text { text-align: left; }
+#summary p { margin: 0.3rem 0; overflow-wrap: anywhere; }
 #summary a { color: var(--blue); }
 #summary p, #summary small { color: var(--soft); }
 #summary img { display: block; width: 52rem; max-width: 100%; margin: 0.8rem 0; border-radius: 8px; }
@@ -36,15 +38,16 @@ _STYLE: Final = """<style>
 _BAR_REM: Final = 14
 
 
-def of_result(result: Result, *, has_picture: bool = False) -> str:
+def of_result(result: Result, options: RunOptions | None = None) -> str:
     """Return the report of one result."""
-    recordings = _recordings(result, _worst_runs(result)[:REPLAYS_MAX])
-    worst = result.soak and result.soak.worst and result.soak.worst.fault
+    runs = result.worst_runs()[:REPLAYS_MAX]
+    recordings = _recordings(result, runs)
     return page_with(
         result.name,
         list(recordings.values()),
         runs=list(recordings),
-        fault=worst["fault"] if worst else None,
+        fault=_fault_to_blame(result),
+        run=runs[0].number if runs else None,
         status=_status(result),
         message="\n".join(_messages(result)),
         comparison="\n".join(
@@ -56,18 +59,17 @@ def of_result(result: Result, *, has_picture: bool = False) -> str:
         ),
         external="bootstrap" in result.environment,
         thresholds=[*_thresholds(result), *result.skipped_json()],
-        preface=_summary([result], has_picture) if len(result.runs) > 1 or result.soak else "",
+        preface=_summary([result], options or RunOptions()),
     )
 
 
-def of_experiment(results: Sequence[Result]) -> str:
+def of_experiment(results: Sequence[Result], options: RunOptions) -> str:
     """Return the report of several results. It replays the worst run of each, and links to their own reports."""
     ours = [result for result in results if not result.checkout]
-    recordings = {
-        f"{number} of {result.name}": recording
-        for result in sorted(ours, key=lambda result: -result.severity)[:REPLAYS_MAX]
-        for number, recording in _recordings(result, _worst_runs(result)[:1]).items()
-    }
+    by_severity = sorted(ours, key=lambda result: -result.severity)[:REPLAYS_MAX]
+    worst = {f"{run.number} of {it.name}": (it, run) for it in by_severity for run in it.worst_runs()[:1]}
+    recordings = {name: it for name, (result, run) in worst.items() for it in _recordings(result, [run]).values()}
+    first = next(iter(recordings), None)
     thresholds = [
         row | {"metric": f"{result.name}: {row['metric']}", "worst": None}
         for result in ours
@@ -78,11 +80,13 @@ def of_experiment(results: Sequence[Result]) -> str:
         ", ".join(dict.fromkeys(result.scenario.name for result in results)),
         list(recordings.values()),
         runs=list(recordings),
+        fault=_fault_to_blame(worst[first][0]) if first else None,
+        run=first,
         status=_status(worst_of([*ours, *results])),
         message="\n".join(f"{result.name}: {message}" for result in results for message in _messages(result)),
         external="bootstrap" in results[0].environment,
         thresholds=thresholds,
-        preface=_summary(results, has_picture=True),
+        preface=_summary(results, options),
     )
 
 
@@ -103,30 +107,36 @@ def _messages(result: Result) -> list[str]:
     return list(filter(None, dict.fromkeys(messages)))
 
 
-def _worst_runs(result: Result) -> list[Run]:
-    named = {verdict.worst.run for verdict in result.verdicts if verdict.worst and not verdict.passed}
-
-    def badness(run: Run) -> tuple[bool, bool, float]:
-        writable_ms = max((sample.value for sample in run.samples_of("writable_ms")), default=0)
-        return run.trouble is not None, run.number in named, writable_ms
-
-    return sorted(result.runs, key=badness, reverse=True)
+def _fault_to_blame(result: Result) -> str | None:
+    fault = result.fault_to_blame()
+    return fault["fault"] if fault else None
 
 
 def _recordings(result: Result, runs: Collection[Run]) -> dict[int, Recording]:
-    if result.soak:
-        worst = result.soak.worst
-        return {worst.run.number: Recording(worst.events, state=worst.before.copy())} if worst else {}
-    events: defaultdict[int, list[dict[str, Any]]] = defaultdict(list)
+    events: defaultdict[int, list[Any]] = defaultdict(list)
     starts = tuple(f'{{"run": {run.number}, ' for run in runs)
-    with suppress(FileNotFoundError), (result.directory / "events.ndjson").open(encoding="utf-8") as file:
+    with suppress(OSError, ValueError), (result.directory / "events.ndjson").open(encoding="utf-8") as file:
         for event in (json.loads(line) for line in file if line.startswith(starts)):
             events[event["run"]].append(event)
-    return {number: Recording(of_run) for number, of_run in events.items()}
+    before = {run.number: run.before and run.before.copy() for run in runs}
+    return {number: Recording(of_run, state=before[number]) for number, of_run in events.items()}
 
 
-def _summary(results: Sequence[Result], has_picture: bool) -> str:
-    parts = [part for table in tables_of(results) for part in _table(table, has_links=len(results) > 1)]
+def _about(results: Sequence[Result], options: RunOptions) -> Iterator[str]:
+    """Say what each scenario does, with which load and seed, and how to repeat it."""
+    for name in dict.fromkeys(result.scenario.name for result in results):
+        same = [result for result in results if result.scenario.name == name]
+        rates = dict.fromkeys(f"{it.scenario.load_per_s}/s" if it.scenario.load_per_s else "none" for it in same)
+        yield f"<p><b>{_text(name)}</b> {_text(same[0].scenario.title)}</p>"
+        yield f"<p>Load: {', '.join(rates)}. Seed {same[0].seed}. "
+        yield f"Repeat with <code>{_text(rerun.command(same, options))}</code></p>"
+    yield from (f"<p>{_text(line)}</p>" for line in report.code_lines(results))
+
+
+def _summary(results: Sequence[Result], options: RunOptions) -> str:
+    has_picture = len(results) > 1 or results[0].soak is not None
+    tables = tables_of(results) if has_picture or len(results[0].runs) > 1 else []
+    parts = [*_about(results, options), *(it for table in tables for it in _table(table, has_links=len(results) > 1))]
     if has_picture and picture.is_available():
         data = base64.b64encode(picture.drawn(results, "svg")).decode()
         parts.append(f'<img alt="A chart of these results" src="data:image/svg+xml;base64,{data}">')
@@ -149,7 +159,7 @@ def _table(table: Table, *, has_links: bool) -> Iterator[str]:
             yield f'<tr><td class="text">{_name(row, has_links)}</td>'
             yield from (f'<td class="text">{_text(label)}</td>' for label in row.labels)
             for column, cell in zip(table.columns, row.cells, strict=True):
-                yield f'<td class="text {cell}"><b>{cell}</b></td>' if column.is_text else f"<td>{cell}</td>"
+                yield f'<td class="text {cell}"><b>{cell}</b></td>' if column.is_text else f"<td>{_text(cell)}</td>"
             yield f'<td class="text">{_bar(row, longest_ms)}</td>' * has_stages + "</tr>"
     yield "</tbody></table>"
     if has_stages:

@@ -11,6 +11,10 @@ by betting" (Journal of the Royal Statistical Society B, 2024):
 * To test a candidate for that location, bet a share of one's capital on each pair lying below it. If the candidate is
   right, the game is fair, and the capital ever grows 40-fold with a chance of at most 1/40 (Ville's inequality).
 * The interval has the candidates against which neither that bet, nor the opposite one, has won so much.
+
+That typical ratio ignores what happens in a minority of the runs, which is all that a rate or a sparse count is about.
+Those get the ratio of their means, with the same game: the bet is on `value - candidate * baseline`, whose expectation
+is 0 for the right candidate.
 """
 
 import math
@@ -26,7 +30,7 @@ _STAKES: Final = (0.1, 0.25, 0.4, 0.55, 0.7, 0.85, 0.99)
 """The best stake depends on the noise, so the capital is divided among these."""
 _REACH_MAX, _REACH_MIN = 0.2, 1e-9
 _LOG_MAX: Final = 50.0
-"""Stands for the logarithm of a ratio whose baseline is 0."""
+"""Stands for the logarithm of an infinite ratio."""
 _BISECTIONS: Final = 40
 
 
@@ -37,6 +41,13 @@ class Estimate(NamedTuple):
     low: float
     high: float
     confidence: float = CONFIDENCE
+
+
+def median_of_runs(runs: Sequence[Sequence[float]]) -> Estimate:
+    """Return the median of all values. Those of one run are not independent, so its interval counts each run once."""
+    value = statistics.median(value for run in runs for value in run)
+    of_runs = median_of([statistics.median(run) for run in runs])
+    return Estimate(value, min(value, of_runs.low), max(value, of_runs.high), of_runs.confidence)
 
 
 def median_of(values: Sequence[float]) -> Estimate:
@@ -55,31 +66,42 @@ def median_of(values: Sequence[float]) -> Estimate:
 
 
 def ratio_of(pairs: Sequence[tuple[float, float]], limit: float = math.inf) -> Estimate:
-    """Return the typical ratio of each pair's first value to its second. No value may be negative.
+    """Return the typical ratio of each pair's first value to its second. All values must be positive.
 
     The interval is 0 to infinity until there are about eight pairs. A `limit` close to 1 shortens the reach, so that
     differences of that size count in full.
     """
-    logs = [_log_ratio(value, baseline) for value, baseline in pairs]
+    logs = [math.log(value / baseline) for value, baseline in pairs]
     reach = max(_REACH_MIN, min(_REACH_MAX, abs(math.log(abs(limit)))))
 
     def distances(candidate: float) -> list[float]:
         return [max(-1.0, min(1.0, (log - candidate) / reach)) for log in logs]
 
-    low = _first(lambda candidate: not _has_won(distances(candidate)))
-    high = _first(lambda candidate: _has_won([-distance for distance in distances(candidate)]))
     # If no pair is within reach of the middle, the sum is 0 for a whole range.
     middle = [_first(lambda at: sum(distances(at)) <= 0), _first(lambda at: sum(distances(at)) < 0)]
-    return Estimate(_ratio(statistics.fmean(middle)), _ratio(low), _ratio(high))
+    return _with_interval(_ratio(statistics.fmean(middle)), distances)
 
 
-def _log_ratio(value: float, baseline: float) -> float:
-    assert min(value, baseline) >= 0, (value, baseline)
-    if value == baseline:
-        return 0.0
-    if not (value and baseline):
-        return math.copysign(_LOG_MAX, value - baseline)
-    return math.log(value / baseline)
+def ratio_of_means(pairs: Sequence[tuple[float, float]]) -> Estimate:
+    """Return the ratio of the pairs' first values to their second ones in all. Some value must be positive.
+
+    A bet needs a bound on the values, and takes the greatest so far. For a yes-or-no metric that is exact.
+    """
+    bound = max(map(max, pairs))
+    total, baseline_total = map(math.fsum, zip(*pairs, strict=True))
+
+    def excesses(candidate: float) -> list[float]:
+        factor = math.exp(candidate)
+        return [(value - factor * baseline) / (bound * max(1, factor)) for value, baseline in pairs]
+
+    return _with_interval(total / baseline_total if baseline_total else math.inf, excesses)
+
+
+def _with_interval(ratio: float, outcomes: Callable[[float], list[float]]) -> Estimate:
+    """Add the interval. `outcomes` lie between -1 and 1, and fall as the logarithm of the candidate rises."""
+    low = _first(lambda candidate: not _has_won(outcomes(candidate)))
+    high = _first(lambda candidate: _has_won([-outcome for outcome in outcomes(candidate)]))
+    return Estimate(ratio, _ratio(low), _ratio(high))
 
 
 def _ratio(log: float) -> float:

@@ -85,7 +85,7 @@ class Measurement:
         # Take the moments before the cluster is healed. Otherwise our own repairs would count as the recovery.
         unhealed = {fault: await cluster.timeline(fault) for fault in dict.fromkeys([*injected, *cluster.awaited])}
         for fault in cluster.awaited:
-            self._note(metrics.of_moments(unhealed[fault]), fault)
+            self._note_moments(unhealed[fault], ended_ns)
         ended = await cluster.refresh()
         cluster._is_cleaning_up = True
         check = await self._heal()
@@ -119,6 +119,20 @@ class Measurement:
         ]
         seen = findings.Seen(own_events, self._final_check, found, await self._why_not_compared(story))
         findings.judge(run, self._scenario, seen)
+
+    def _note_moments(self, report: FaultReport, ended_ns: int) -> None:
+        """Record `writable_ms` and `replicated_ms`. For a moment that has not come, say for how long it has not."""
+        fault, moments = report["fault"], report.get("moments")
+        lasted_ms = round((ended_ns - report["t_ns"]) / NS_PER_MS)
+        for metric, value in metrics.of_moments(report).items():
+            # Otherwise the scenario has ended too early, and the usual reason says how to wait.
+            has_given_up = self._run.trouble or (fault, metric) in self._cluster._waited_for
+            if isinstance(value, str) and has_given_up and moments and "not_measured" not in moments:
+                causes = "; ".join(dict.fromkeys(outage["why"] for outage in moments["outages"]))
+                what = f"{causes}, and that outage" if causes else "the recovery"
+                self._run.note(metric, f"{what} had not ended after {lasted_ms} ms", fault, lasted_ms)
+            else:
+                self._run.note(metric, value, fault)
 
     async def _note_recoveries(self) -> None:
         """Record the metrics of the faults that the scenario has awaited, or else those of its restarts."""
@@ -209,7 +223,9 @@ class Measurement:
         """Make the maximum of `unavailable_ms` cover every write, including those outside the awaited faults."""
         run = self._run
         if check["waiting_ms"] is not None:
-            run.note("unavailable_ms", f"still waiting, more than {check['waiting_ms']:.0f} ms", "")
+            run.note(
+                "unavailable_ms", f"still waiting, more than {check['waiting_ms']:.0f} ms", "", check["waiting_ms"]
+            )
         known = [sample.value for sample in run.samples.get("unavailable_ms", ())]
         if check["unavailable_ms"] > max(known, default=-AT_ANOTHER_TIME_MS) + AT_ANOTHER_TIME_MS:
             run.note("unavailable_ms", check["unavailable_ms"], "")

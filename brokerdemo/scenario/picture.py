@@ -2,6 +2,7 @@
 
 import importlib.util
 import io
+import textwrap
 import warnings
 from collections.abc import Sequence
 from itertools import cycle
@@ -13,11 +14,12 @@ lazy from matplotlib.figure import Figure
 
 from brokerdemo.common.visible_text import visible_line
 from brokerdemo.faults.kinds import GROUPS
-from brokerdemo.scenario import comparison
+from brokerdemo.scenario import comparison, report
 from brokerdemo.scenario.failover_stages import STAGES
 from brokerdemo.scenario.intervals import CONFIDENCE_MIN
 from brokerdemo.scenario.result import Result
-from brokerdemo.scenario.table import MISSING, Column, Row, Table, tables_of
+from brokerdemo.scenario.table import MISSING, NOT_ENDED, Row, Table, tables_of, verdict_word
+from brokerdemo.scenario.thresholds import RATIO
 
 FORMATS: Final = ("svg", "png", "pdf")
 _COLOURS: Final = (
@@ -33,8 +35,11 @@ _COLOURS: Final = (
     "#6b4226",
 )
 """Okabe and Ito's, which people with a colour vision deficiency can tell apart, and two more."""
-_INK, _PLAIN = "#15191d", "#b8bec5"
-_WIDTH_IN, _ROW_IN, _PANEL_IN = 9.0, 0.5, 1.05
+_INK, _PLAIN, _ALARM = "#15191d", "#b8bec5", "#c1121f"
+_WIDTH_IN, _LINE_IN, _PANEL_IN = 9.0, 0.17, 1.05
+_LIMIT_REACH: Final = 2
+"""A limit beyond so many times the greatest value would squash the bars, and is only named."""
+_CAPTION_WIDTH, _THRESHOLDS_MAX = 48, 3
 _STYLE: Final[dict[Any, Any]] = {
     "text.parse_math": False,  # a user's `$` stays a dollar
     "svg.fonttype": "none",
@@ -78,7 +83,10 @@ def drawn(results: Sequence[Result], file_format: str) -> bytes:
 
 def _draw_tables(figure: Figure, tables: Sequence[Table]) -> None:
     panels = [(table, name, rows) for table in tables for name, rows in table.by_scenario().items()]
-    heights_in = [_PANEL_IN + _ROW_IN * len(rows) for _, _, rows in panels]
+    lines = [max(_caption(row, table).count("\n") + 1 for row in rows) for table, _, rows in panels]
+    heights_in = [
+        _PANEL_IN + _LINE_IN * (max(2, n) + 1) * len(panel[2]) for n, panel in zip(lines, panels, strict=True)
+    ]
     figure.set_size_inches(_WIDTH_IN, sum(heights_in) + 0.3)
     all_axes = figure.subplots(len(panels), squeeze=False, height_ratios=heights_in)[:, 0]
     for axes, (table, name, rows) in zip(all_axes, panels, strict=True):
@@ -92,6 +100,9 @@ def _draw_tables(figure: Figure, tables: Sequence[Table]) -> None:
         axes.set_axisbelow(True)
         for at, row in enumerate(rows):
             _draw_row(axes, at, row, table)
+        reach = _LIMIT_REACH * axes.get_xlim()[1]
+        for at, row in enumerate(rows):
+            _draw_limits(axes, at, row, table.metric, reach)
         if all(row.median is None or row.median.low >= 0 for row in rows):
             axes.set_xlim(left=0)
 
@@ -107,29 +118,47 @@ def _draw_row(axes: Axes, at: int, row: Row, table: Table) -> None:
         axes.barh(at, row.median.value, height=0.6, color=_PLAIN)
     if median := row.median:
         has_interval = median.confidence >= CONFIDENCE_MIN
-        if has_interval and row.worst is not None:
+        if has_interval:
             axes.hlines(at, median.low, median.high, color=_INK)
+        if row.worst is not None and row.worst != median.value:
             axes.plot([row.worst], [at], "x", color=_INK, clip_on=False, label="max")
         label = "median and interval" if has_interval else "median"
         axes.plot([median.value], [at], "o", color=_INK, markersize=5, clip_on=False, label=label)
+    if row.unended_ms:
+        axes.barh(at, row.unended_ms, height=0.6, fill=False, hatch="//", edgecolor=_ALARM, zorder=0.9, label=NOT_ENDED)
     beside = {"xycoords": ("axes fraction", "data"), "xytext": (10, 0), "textcoords": "offset points"}
     axes.annotate(_caption(row, table), (1, at), va="center", fontsize=9, **beside)  # type: ignore[arg-type]
 
 
+def _draw_limits(axes: Axes, at: int, row: Row, metric: str, reach: float) -> None:
+    for verdict in row.result.verdicts:
+        threshold = verdict.threshold
+        is_on_axis = threshold.name == metric and threshold.aggregation not in ("count", "rate", RATIO)
+        if is_on_axis and abs(threshold.limit) <= reach:
+            axes.vlines(threshold.limit, at - 0.42, at + 0.42, color=_ALARM, linestyle="dashed", label="limit")
+            if verdict.value is not None:
+                axes.plot(verdict.value, at, "D", color=_ALARM, fillstyle="none", markersize=9, label="judged value")
+
+
 def _caption(row: Row, table: Table) -> str:
-    """Return the cells that the bar does not show, as far as they fit beside it."""
-    main: list[str] = []
-    others: list[str] = []
-    for column, cell in zip(table.columns, row.cells, strict=True):
-        text = f"ratio {cell}" if column.aggregation == "ratio" else cell
-        if column.is_text:
-            main.insert(0, f"{cell}:")
-        elif cell and (column.name == table.metric or column == Column("", "ratio")):
-            main.append(text)
-        elif cell and column.name.strip() and column.aggregation:
-            others.append(f"{visible_line(column.name)} {text}")
-    lines = [" ".join([*main[:1], ", ".join(main[1:])]), *others[:2]]
-    return "\n".join(lines)
+    """Return the verdict with what it rests on, and the first of the cells, each under its own name."""
+    cells = [
+        f"{visible_line(column.name.strip() or table.metric)} {column.aggregation} {cell}"
+        for column, cell in zip(table.columns, row.cells, strict=True)
+        if cell and column.aggregation and (column.name.strip() or column.aggregation == RATIO)
+    ]
+    return "\n".join([*_verdict_lines(row.result, table.metric), *cells[:3]])
+
+
+def _verdict_lines(result: Result, metric: str) -> list[str]:
+    """Return the verdict, why a run has failed, and the thresholds that have not passed, or else those of `metric`."""
+    verdicts = result.verdicts if report.shows_thresholds(result) else []
+    verdicts = [it for it in verdicts if not it.passed] or [it for it in verdicts if it.threshold.metric == metric]
+    reasons = [result.trouble.summary] if result.trouble and result.trouble.phase != "thresholds" else []
+    reasons += [result.reasons([verdict]) for verdict in verdicts[:_THRESHOLDS_MAX]]
+    reasons += [f"and {len(verdicts) - _THRESHOLDS_MAX} more"] * (len(verdicts) > _THRESHOLDS_MAX)
+    texts = [": ".join([verdict_word(result), *reasons[:1]]), *reasons[1:]]
+    return [line for text in texts for line in textwrap.wrap(visible_line(text), _CAPTION_WIDTH, max_lines=4)]
 
 
 def _draw_soaks(figure: Figure, results: Sequence[Result]) -> None:
@@ -138,6 +167,7 @@ def _draw_soaks(figure: Figure, results: Sequence[Result]) -> None:
         soak = result.soak
         assert soak is not None
         axes.set_title(visible_line(result.name), fontweight="bold")
+        axes.set_title("\n".join(_verdict_lines(result, "writable_ms")), loc="right", fontsize=9)
         axes.set_xlabel("seconds since the start")
         axes.set_ylabel("wait of a write, ms")
         for kind, colour in zip(GROUPS, cycle(_COLOURS)):

@@ -172,7 +172,7 @@ def lines(result: Result, paint: Paint) -> list[str]:
 def variant_lines(result: Result, paint: Paint) -> list[str]:
     """Format what the table of an experiment does not say about one of its results. That is often nothing."""
     rows = [] if result.could_not_run else [_verdict_line(result, it, paint) for it in result.verdicts if not it.passed]
-    rows += [*_stage_changes(result), *_other_checkout(result), *_problems(result, paint)]
+    rows += [*_stage_changes(result), *_problems(result, paint)]
     return [paint(result.name, "strong"), *rows] if rows else []
 
 
@@ -190,9 +190,9 @@ def soak_lines(result: Result) -> list[str]:
         rows.append(f"  lost: {f'at least {lost} acknowledged records' if lost else 'not judged'}; {unread[0].why}")
     else:
         rows.append(f"  lost on all topics: {plural(lost, 'acknowledged record')}")
-    if result.soak.worst and (fault := result.soak.worst.fault):
+    if result.soak.worst and (fault := result.fault_to_blame()):
         roles = roles_of([fault])
-        what = f"{result.soak.worst.run.fault_kinds[fault['fault']]} of {process_name(fault['target'])}"
+        what = f"{result.soak.worst.fault_kinds[fault['fault']]} of {process_name(fault['target'])}"
         rows.append(
             f"  the worst fault: {fault['fault']}, {what}{f' ({roles})' if roles else ''}; report.html replays it"
         )
@@ -201,7 +201,7 @@ def soak_lines(result: Result) -> list[str]:
 
 def _thresholds(result: Result, paint: Paint) -> list[str]:
     """List the judged and the skipped thresholds, unless the scenario could not run."""
-    if not _shows_thresholds(result) or not (result.verdicts or result.skipped):
+    if not shows_thresholds(result) or not (result.verdicts or result.skipped):
         return []
     judged = [_verdict_line(result, verdict, paint) for verdict in result.verdicts]
     mark = paint("skip", "warn")
@@ -209,7 +209,7 @@ def _thresholds(result: Result, paint: Paint) -> list[str]:
     return ["THRESHOLDS", *judged, *skipped]
 
 
-def _shows_thresholds(result: Result) -> bool:
+def shows_thresholds(result: Result) -> bool:
     return bool(result.measured_runs) if result.is_interrupted else not result.could_not_run
 
 
@@ -249,11 +249,13 @@ def _stage_changes(result: Result) -> list[str]:
     return [f"  {'stage':<18}{'baseline':>10}{'this':>10}", *rows] if rows else []
 
 
-def _other_checkout(result: Result) -> list[str]:
-    """Say which code has run in the other checkout."""
-    if "package" not in result.environment:
-        return []
-    return [f"  ran {result.environment['file']} with {result.environment['package']}"]
+def code_lines(results: Sequence[Result]) -> list[str]:
+    """Say which code each side of `--against` has run."""
+    sides = [(it.checkout or "here", it.environment) for it in results if any(other.checkout for other in results)]
+    rows = (
+        f"  {side} ran {it['file']} with {it['package']} ({it['brokerdemo'] or 'no version'})" for side, it in sides
+    )
+    return list(dict.fromkeys(rows))
 
 
 def _metrics(result: Result) -> list[str]:
@@ -263,7 +265,7 @@ def _metrics(result: Result) -> list[str]:
 
     def is_said(metric: str) -> bool:
         kind, samples = result.scenario.kind_of(metric), measured[metric]
-        if metric not in judged or not _shows_thresholds(result) or (kind, judged[metric]) == ("ms", "count"):
+        if metric not in judged or not shows_thresholds(result) or (kind, judged[metric]) == ("ms", "count"):
             return False
         return len(samples) == 1 or judged[metric] == kind
 

@@ -10,6 +10,7 @@ import json
 import os
 import platform
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import asdict, dataclass, field, replace
 from datetime import datetime
 from pathlib import Path
@@ -17,8 +18,9 @@ from typing import Any, Final, Literal
 
 from brokerdemo.cluster.external.drill_report import DrillReport
 from brokerdemo.cluster.replies import Status
-from brokerdemo.common.errors import Code
+from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.plurals import plural, some
+from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.observe.metrics import BUILT_IN, OF_AWAITED_FAULTS
 from brokerdemo.scenario import comparison, findings, hidden_outages
 from brokerdemo.scenario.declare import Scenario
@@ -30,6 +32,8 @@ from coordination.durable_file import replace_file
 lazy from brokerdemo.scenario.soak import Soak
 
 SCHEMA = "brokerdemo.result/1"
+PACKAGE: Final = Path(__file__).resolve().parents[1]
+"""The directory of the running brokerdemo."""
 _PRECEDENCE: Final[tuple[Kind, ...]] = ("could_not_run", "assertion", "finding", "threshold", "not_judged")
 """The first kind of trouble that has occurred decides."""
 
@@ -60,6 +64,8 @@ class Result:
     """The directory of the other checkout, if these are its runs. They are only measured, and not judged."""
     soak: Soak | None = None
     is_interrupted: bool = False
+    unwritten: dict[Path, ClusterError] = field(default_factory=dict)
+    """The files that could not be written, with the reasons."""
 
     @property
     def name(self) -> str:
@@ -96,6 +102,19 @@ class Result:
     def measured_runs(self) -> list[Run]:
         """The runs without the one that an interruption has cut short."""
         return [run for run in self.runs if run.trouble != INTERRUPTED]
+
+    def worst_runs(self) -> list[Run]:
+        """Return the runs that can be replayed, beginning with the one that explains the verdict best."""
+        runs = [self.soak.worst] if self.soak and self.soak.worst else self.runs
+        thresholds = self._unmet_thresholds()
+        runs = sorted(runs, key=lambda run: run.badness(thresholds), reverse=True)
+        return sorted(runs, key=lambda run: run.trouble is None or run.trouble is not self.trouble)
+
+    def fault_to_blame(self) -> FaultReport | None:
+        return next((run.worst_fault(self._unmet_thresholds()) for run in self.worst_runs()), None)
+
+    def _unmet_thresholds(self) -> list[Threshold]:
+        return [verdict.threshold for verdict in self.verdicts if not verdict.passed]
 
     def samples(self) -> dict[str, list[Sample]]:
         """Return the samples of all runs, by metric."""
@@ -198,14 +217,14 @@ class Result:
         # That the other checkout fails its own assertions says nothing about this one.
         yield from (run.trouble for run in self.runs if run.trouble and not (self.checkout and run.is_complete))
         if failed := [verdict for verdict in self.verdicts if verdict.has_failed]:
-            yield Trouble("threshold", "thresholds", self._reasons(failed))
+            yield Trouble("threshold", "thresholds", self.reasons(failed))
         if "outage" not in self.scenario.accepted and (outage := self._long_outage()):
             yield Trouble("finding", "story", findings.with_advice("outage", outage))
         if undecided := [verdict for verdict in self.verdicts if not verdict.is_judged]:
-            pairs, reasons = self.pairs, self._reasons(undecided)
+            pairs, reasons = self.pairs, self.reasons(undecided)
             lacks_pairs = bool(pairs) and any(map(self.needs_more_pairs, undecided))
             if lacks_pairs and len(pairs) >= comparison.PAIRS_MIN:
-                reasons += f"; the machine is too noisy, or the ratio too close to the limit, for {len(pairs)} pairs"
+                reasons += f"; the values are too noisy, too rare or too close to the limit for {len(pairs)} pairs"
             elif lacks_pairs:
                 reasons += f"; {plural(len(pairs), 'pair')} of runs cannot decide a ratio"
             yield Trouble("not_judged", "thresholds", reasons)
@@ -216,7 +235,7 @@ class Result:
             return []
         failures = [run.trouble for run in self.runs if run.trouble and run.trouble.kind in ("assertion", "finding")]
         if losses := [it for it in self.verdicts if it.has_failed and it.threshold.metric == "acked_lost" and it.value]:
-            failures.append(Trouble("threshold", "thresholds", self._reasons(losses)))
+            failures.append(Trouble("threshold", "thresholds", self.reasons(losses)))
         # No threshold sees the run that was cut short.
         lost = sum(run.lost for run in self.runs if run.trouble == INTERRUPTED)
         if lost and "lost" not in self.scenario.accepted:
@@ -226,7 +245,7 @@ class Result:
     def needs_more_pairs(self, verdict: ThresholdVerdict) -> bool:
         return verdict.threshold.is_ratio and comparison.needs_more_pairs(verdict, self.pairs)
 
-    def _reasons(self, verdicts: Iterable[ThresholdVerdict]) -> str:
+    def reasons(self, verdicts: Iterable[ThresholdVerdict]) -> str:
         return "; ".join(
             f"{it.threshold.label}: {self.value_of(it)}" + (f" ({it.note})" if it.note else "") for it in verdicts
         )
@@ -263,7 +282,16 @@ class Result:
         }
 
     def write(self) -> None:
-        write_json(self.directory, self.as_json())
+        with self.writing(self.directory / "result.json"):
+            write_json(self.directory, self.as_json())
+
+    @contextmanager
+    def writing(self, path: Path) -> Iterator[None]:
+        """Note a failure to write a file, which must not cost the verdict."""
+        try:
+            yield
+        except OSError as error:
+            self.unwritten[path] = ClusterError(Code.ENVIRONMENT, f"{path} cannot be written", str(error.strerror))
 
 
 def write_json(directory: Path, content: Mapping[str, Any]) -> None:
@@ -296,6 +324,8 @@ def environment_of(scenario: Scenario) -> dict[str, Any]:
         "python": platform.python_version(),
         "system": platform.platform(),
         "brokerdemo": version(),
+        "package": str(PACKAGE),
+        "file": str(scenario.file.resolve()),
         "began": f"{datetime.now():%Y-%m-%d %H:%M}",
         "brokers": scenario.brokers,
         "topics": scenario.topic_flags,
@@ -305,15 +335,20 @@ def environment_of(scenario: Scenario) -> dict[str, Any]:
     }
 
 
-def environment_of_running(status: Status) -> dict[str, Any]:
-    """Return those of the properties in which a running cluster may differ from a scenario's declaration."""
+def environment_of_running(scenario: Scenario, status: Status) -> dict[str, Any]:
+    """Return the properties in which a running cluster may differ from a declaration, and what is `not_applied`."""
     partitions = {topic["name"]: topic["partitions"] for topic in status["topics"] if topic["partitions"]}
-    return {
+    topics = [f"{name}:{len(rows)}:{len(rows[0]['replicas'])}" for name, rows in partitions.items()]
+    actual = {
         "brokers": len(status["brokers"]),
-        "topics": [f"{name}:{len(rows)}:{len(rows[0]['replicas'])}" for name, rows in partitions.items()],
         "session_timeout_ms": status["session_timeout_ms"],
         "certificates": status["certificates"],
     }
+    applied = {**actual, "coordination": 1, "load_per_s": scenario.load_per_s, "seed": scenario.seed}
+    declared = {name: value for name, value in scenario.up_fields.items() if name != "topics"}
+    not_applied = [name for name, value in declared.items() if value != applied.get(name, status.get(name))]
+    not_applied += [f"topic {it}" for it in scenario.topic_flags if "topics" in scenario.up_fields and it not in topics]
+    return {**actual, "topics": topics, "not_applied": not_applied}
 
 
 def machine_load() -> float:

@@ -1,7 +1,8 @@
 """One run of a scenario: what it has measured, and why it has not passed."""
 
+import math
 import traceback
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any, Final, Literal, NamedTuple, Self
@@ -11,10 +12,11 @@ from brokerdemo.common.errors import ClusterError
 from brokerdemo.faults.kinds import kind_of
 from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.observe.metrics import Value
+from brokerdemo.observe.model.state import State
 from brokerdemo.scenario import mistakes
 from brokerdemo.scenario.assertions import Operands
 from brokerdemo.scenario.failover_stages import Stages, stages_of
-from brokerdemo.scenario.thresholds import NoValue, Sample
+from brokerdemo.scenario.thresholds import NoValue, Sample, Threshold
 from coordination import exception_groups
 
 _NO_MESSAGE = "assertion failed"
@@ -103,18 +105,20 @@ class Run:
     outages: list[RunOutage] = field(default_factory=list)
     drill: DrillReport | None = None
     """What the run has done to an external cluster."""
+    before: State | None = None
+    """The state of the cluster before the run's first event."""
 
     @property
     def is_complete(self) -> bool:
         """False if the run was interrupted, or could not run. Its values are then those of a part of the scenario."""
         return self.trouble is None or self.trouble.kind != "could_not_run"
 
-    def note(self, metric: str, value: Value, fault: str, period_ms: float | None = None) -> None:
-        """Record a sample or, if `value` is a string, the reason why the metric has no value."""
+    def note(self, metric: str, value: Value, fault: str, ms: float | None = None) -> None:
+        """Record a sample with its `period_ms`. A string says why there is no value, and `ms` is its `at_least_ms`."""
         if isinstance(value, str):
-            self.missing.setdefault(metric, []).append(NoValue(value, self.number, fault))
+            self.missing.setdefault(metric, []).append(NoValue(value, self.number, fault, ms))
         else:
-            self.samples.setdefault(metric, []).append(Sample(value, self.number, fault, period_ms))
+            self.samples.setdefault(metric, []).append(Sample(value, self.number, fault, ms))
 
     def add_fault(self, fault: FaultReport) -> None:
         self.faults.append(fault)
@@ -137,6 +141,36 @@ class Run:
     def failovers(self, fault_kind: str = "") -> list[Stages]:
         return [stages for fault, stages in self.stages.items() if fault_kind in ("", self.kind_of(fault))]
 
+    def badness(self, thresholds: Sequence[Threshold]) -> tuple[float, ...]:
+        """Return a key by which the run that explains a verdict best is the greatest."""
+        has_failed = self.trouble is not None and self.trouble.kind in ("assertion", "finding")
+        outage_ms = max(map(self.outage_ms, self.fault_kinds), default=0)
+        return self.lost, has_failed, *(self._excess(threshold) for threshold in thresholds), outage_ms
+
+    def worst_fault(self, thresholds: Sequence[Threshold]) -> FaultReport | None:
+        """Return the fault with a loss, or most beyond a limit, or before a failed assertion, or else the slowest."""
+        has_failed = self.trouble is not None and self.trouble.kind == "assertion"
+
+        def blame(report: FaultReport) -> tuple[float, ...]:
+            has_lost = bool(report["acked_lost"] or ("users" in report and report["users"]["lost"]))
+            excesses = (self._excess(threshold, report["fault"]) for threshold in thresholds)
+            return has_lost, *excesses, report["t_ns"] if has_failed else self.outage_ms(report["fault"])
+
+        return max(self.faults, key=blame, default=None)
+
+    def _excess(self, threshold: Threshold, fault: str | None = None) -> float:
+        """Return how far the values of the run, or of one fault, lie beyond a limit. A missing one is the worst."""
+        selected = threshold.metric, threshold.fault_kind
+        if any(fault in (None, it.fault) for it in self.missing_of(*selected)):
+            return math.inf
+        values = [it.value for it in self.samples_of(*selected) if fault in (None, it.fault)]
+        return max((abs(value - threshold.limit) for value in values if not threshold.is_met_by(value)), default=-1)
+
+    def outage_ms(self, fault: str) -> float:
+        times = [(it.fault, it.value) for it in (*self.samples_of("writable_ms"), *self.samples_of("unavailable_ms"))]
+        times += [(it.fault, it.at_least_ms or 0) for it in self.missing_of("writable_ms")]
+        return max((ms for name, ms in times if name == fault), default=0)
+
     def as_json(self) -> dict[str, Any]:
         row = {
             "i": self.number,
@@ -147,23 +181,22 @@ class Run:
             "story_ms": self.story_ms,
             "values": {metric: [s.value for s in samples] for metric, samples in self.samples.items()},
             "value_faults": {metric: [s.fault for s in samples] for metric, samples in self.samples.items()},
-            "missing": {metric: [{"fault": m.fault, "why": m.why} for m in ms] for metric, ms in self.missing.items()},
+            "missing": {metric: [it.as_json() for it in reasons] for metric, reasons in self.missing.items()},
             "faults": [dict(fault) for fault in self.faults],
         }
         return row if self.drill is None else {**row, "drill": self.drill}
 
     @classmethod
     def from_json(cls, row: Mapping[str, Any]) -> Self:
-        """Read a run of another checkout, which may be that of a release without `value_faults`."""
+        """Read a run of another checkout."""
         run = cls(row["i"], row["seed"], up_ms=row["up_ms"], story_ms=row["story_ms"])
         run.trouble = Trouble(**row["trouble"]) if row["trouble"] else None
         for fault in row["faults"]:
             run.add_fault(fault)
         for metric, values in row["values"].items():
-            faults = row.get("value_faults", {}).get(metric) or [""] * len(values)
-            for value, fault in zip(values, faults, strict=True):
+            for value, fault in zip(values, row["value_faults"][metric], strict=True):
                 run.note(metric, value, fault)
         for metric, reasons in row["missing"].items():
             for reason in reasons:
-                run.note(metric, reason["why"], reason["fault"])
+                run.note(metric, reason["why"], reason["fault"], reason.get("at_least_ms"))
         return run

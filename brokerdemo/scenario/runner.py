@@ -41,6 +41,7 @@ from brokerdemo.scenario.run import INTERRUPTED, Run, Trouble
 from brokerdemo.scenario.scenario_cluster import ScenarioCluster
 from brokerdemo.scenario.soak import Soak
 from brokerdemo.scenario.thresholds import ThresholdError, parse_all
+from brokerdemo.scenario.variants import varied_options
 from brokerdemo.testing.harness.control.cluster import Cluster
 from brokerdemo.testing.harness.control.cluster_spec import ClusterSpec, open_cluster
 from brokerdemo.testing.harness.fixtures.evidence_folder import keep_logs
@@ -135,7 +136,7 @@ class Runner:
         # This stands for the cluster as a whole, and gets the troubles of its start and its end.
         whole = Run(1, result.seed)
         result.runs.append(whole)
-        soak = result.soak = Soak(result.directory)
+        soak = result.soak = Soak(result.directory, result.scenario.thresholds)
         try:
             self._on_cluster(whole, partial(self._repeat_story, soak, for_ms, progress))
         finally:
@@ -209,7 +210,7 @@ class Runner:
                 with _noting_interruption(run):
                     await self._run_story(run, cluster, course)
             finally:
-                soak.add(run, past.state, course.events, course.waits)
+                soak.add(run, course.waits)
             progress(run)
             if run.trouble and run.trouble.kind in ("assertion", "could_not_run"):
                 return
@@ -217,7 +218,7 @@ class Runner:
 
     async def _run_story(self, run: Run, cluster: ScenarioCluster, course: _Course | None = None) -> None:
         """Call the scenario's function once, and measure the run. A soak passes a `course`, to have it filled."""
-        scenario = self.result.scenario
+        scenario, run.before = self.result.scenario, cluster._past.state
         try:
             await _prepare(scenario, cluster)
             if cluster.like_kafka and (error := unlike_kafka(scenario.name, scenario.needs)):  # as with `--on`
@@ -227,7 +228,7 @@ class Runner:
             run.trouble = Trouble("could_not_run", "steady state before", str(error))
             return
         if self._spec.is_running:
-            self.result.environment |= environment_of_running(cluster.view.status)
+            self.result.environment |= environment_of_running(scenario, cluster.view.status)
         fields = {"scenario": scenario.name, "run": run.number}
         await cluster.emit({"event": "scenario_started", "seed": run.seed, **fields})
         began = trio.current_time()
@@ -250,7 +251,8 @@ class Runner:
                 status = "failed" if run.trouble else "passed"
                 await cluster.emit({"event": "scenario_ended", "status": status, **fields})
                 events = await cluster.events(since=cluster._past.seq)
-                with (self.result.directory / "events.ndjson").open("a", encoding="utf-8") as file:
+                path = self.result.directory / "events.ndjson"
+                with self.result.writing(path), path.open("a", encoding="utf-8") as file:
                     file.writelines(json.dumps({"run": run.number, **event}) + "\n" for event in events)
                 if course is not None:
                     course.events, course.waits, course.ended_ns = events, measurement.waits(), measurement.ended_ns
@@ -297,7 +299,7 @@ async def _prepare(scenario: Scenario, cluster: ScenarioCluster) -> None:
     """Bring the cluster to the steady state, with the scenario's load and settings."""
     await cluster._until(View.not_steady, STEADY_WITHIN, "replicas")  # the cleanup would start a broker that is down
     await cluster.steady(within=STEADY_WITHIN, leaders=False)
-    stops_load = "load" in scenario.variant and "load" not in scenario.arguments and cluster.view.status.get("prober")
+    stops_load = "load" in varied_options(scenario) and cluster.view.status.get("prober")
     if (scenario.load_per_s or stops_load) and cluster._last_load != (scenario.load_per_s, None):
         await cluster.load(f"{scenario.load_per_s}/s")
     if scenario.settings:
@@ -319,6 +321,7 @@ def _shielded() -> trio.CancelScope:
 async def _restoring(run: Run, work: Callable[[ScenarioCluster], Awaitable[object]], cluster: ScenarioCluster) -> None:
     """Do the work on a user's cluster, and give that cluster its earlier settings and load afterwards."""
     before = await _load_of(cluster)
+    cluster._past = cluster._past.after(await cluster.events(since=0), None)  # those events are not the run's
     journal = cluster._journal = Journal()
     try:
         await work(cluster)

@@ -2,7 +2,7 @@
 
 import json
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from itertools import islice
@@ -27,7 +27,7 @@ from brokerdemo.scenario import balance, earlier_records
 from brokerdemo.testing.harness.control.cluster import Cluster
 from brokerdemo.testing.harness.observation.observer import LONGER, LONGEST, WITHIN
 from brokerdemo.testing.harness.observation.topic_reader import read_all
-from brokerdemo.testing.harness.observation.view import Fault, Recovery, Restarted
+from brokerdemo.testing.harness.observation.view import Fault, Recovery, Restarted, View
 from brokerdemo.testing.harness.observation.waiting import Event
 
 LAST_CHECK_WITHIN_MS = 1_000
@@ -63,7 +63,7 @@ class Past(NamedTuple):
     t_ns: int | None = None
     """When the previous run ended."""
 
-    def after(self, events: Sequence[Event], t_ns: int) -> Past:
+    def after(self, events: Sequence[Event], t_ns: int | None) -> Past:
         state = ClusterModel(events, self.state.copy()).state
         return Past(state, events[-1]["seq"] if events else self.seq, t_ns)
 
@@ -78,6 +78,8 @@ class ScenarioCluster(Cluster):
         self._lost_before_deletion = 0
         """The records of stopped loads that were already missing when the scenario deleted their topic."""
         self._restarts: list[Restarted] = []
+        self._waited_for: set[tuple[str, str]] = set()
+        """The id of a fault and the metric, for each call of `writable` or `replicated`."""
         self._disturbed_ns: int | None = None
         self._balancings: list[balance.Balancing] = []
         self._protected_topics: Sequence[str] = ()
@@ -121,6 +123,10 @@ class ScenarioCluster(Cluster):
         )
         self._restarts += restarted
         return restarted
+
+    async def _reach(self, fault: Fault, metric: str, unmet: Callable[[View], list[str]], within: str) -> Recovery:
+        self._waited_for.add((fault.id, metric))
+        return await super()._reach(fault, metric, unmet, within)
 
     async def replicated(self, fault: Fault, *, within: str = LONGER) -> Recovery:
         if self._lacks("replica_moves") and fault.target not in (await self.refresh()).live:

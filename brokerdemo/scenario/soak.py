@@ -15,9 +15,8 @@ from typing import Final, NamedTuple
 
 from brokerdemo.common.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.observe.fault_report import FaultReport
-from brokerdemo.observe.model.state import State
 from brokerdemo.scenario.run import Run
-from brokerdemo.testing.harness.observation.waiting import Event
+from brokerdemo.scenario.thresholds import Threshold
 
 WAITS_PER_S: Final = 20
 """Of the writes in each such slice of time, only the longest wait is kept."""
@@ -31,34 +30,26 @@ class Period(NamedTuple):
     ended_s: float
 
 
-class WorstRun(NamedTuple):
-    run: Run
-    before: State
-    events: Sequence[Event]
-
-    @property
-    def fault(self) -> FaultReport | None:
-        return max(self.run.faults, key=lambda fault: _outage_ms(self.run, fault["fault"]), default=None)
-
-
 class Soak:
     """Collects the runs. `waits` and `periods` are filled by `finish`."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, thresholds: Sequence[Threshold]) -> None:
+        self.limits = [it for it in thresholds if it.is_upper_limit and it.aggregation != "count"]
+        """Those of the thresholds by which one run can be worse than another."""
         self.began_ns = time.monotonic_ns()
         self.seconds = 0.0
         self.latest: Run | None = None
-        self.worst: WorstRun | None = None
+        self.worst: Run | None = None
         self.waits: list[tuple[float, float]] = []
         """When writes were due, in seconds since the start, and how many milliseconds they have waited."""
         self.periods: list[Period] = []
         self._file = tempfile.TemporaryFile(dir=directory)  # noqa: SIM115 (`finish` closes it)
 
-    def add(self, run: Run, before: State, events: Sequence[Event], waits: Iterable[tuple[float, float]]) -> None:
+    def add(self, run: Run, waits: Iterable[tuple[float, float]]) -> None:
         """Store a run that has ended. `waits` has the due time of writes in nanoseconds, and their waits."""
         self.latest, self.seconds = run, self.since_start_s(time.monotonic_ns())
-        if self.worst is None or _badness(run) > _badness(self.worst.run):
-            self.worst = WorstRun(run, before, events)
+        if self.worst is None or run.badness(self.limits) > self.worst.badness(self.limits):
+            self.worst = run
         # The prober lists only the first writes of a long run, but each fault's report has its longest wait.
         of_faults = [(fault["t_ns"], fault["unavailable_ms"]) for fault in run.faults if fault["unavailable_ms"]]
         longest: dict[float, float] = {}
@@ -66,7 +57,7 @@ class Soak:
             slice_s = round(self.since_start_s(due_ns) * WAITS_PER_S) / WAITS_PER_S
             longest[slice_s] = max(wait_ms, longest.get(slice_s, 0))
         periods = [self._period_of(run, fault) for fault in run.faults]
-        pickle.dump((replace(run, faults=[]), sorted(longest.items()), periods), self._file)
+        pickle.dump((replace(run, faults=[], before=None), sorted(longest.items()), periods), self._file)
 
     def finish(self) -> list[Run]:
         """Read the runs back, and return them."""
@@ -75,7 +66,7 @@ class Soak:
             self._file.seek(0)
             while True:
                 run, waits, periods = pickle.load(self._file)
-                runs.append(self.worst.run if self.worst and self.worst.run.number == run.number else run)
+                runs.append(self.worst if self.worst and self.worst.number == run.number else run)
                 self.waits += waits
                 self.periods += periods
         return runs
@@ -84,15 +75,5 @@ class Soak:
         return (t_ns - self.began_ns) / NS_PER_S
 
     def _period_of(self, run: Run, fault: FaultReport) -> Period:
-        ended_ns = fault["t_ns"] + max(fault["healed_ms"] or 0, _outage_ms(run, fault["fault"])) * NS_PER_MS
+        ended_ns = fault["t_ns"] + max(fault["healed_ms"] or 0, run.outage_ms(fault["fault"])) * NS_PER_MS
         return Period(run.fault_kinds[fault["fault"]], self.since_start_s(fault["t_ns"]), self.since_start_s(ended_ns))
-
-
-def _outage_ms(run: Run, fault: str) -> float:
-    samples = [*run.samples_of("writable_ms"), *run.samples_of("unavailable_ms")]
-    return max((sample.value for sample in samples if sample.fault == fault), default=0)
-
-
-def _badness(run: Run) -> tuple[int, bool, float]:
-    has_failed = run.trouble is not None and run.trouble.kind in ("assertion", "finding")
-    return run.lost, has_failed, max((_outage_ms(run, fault) for fault in run.fault_kinds), default=0)

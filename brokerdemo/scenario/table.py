@@ -13,12 +13,13 @@ from brokerdemo.faults.kinds import GROUPS
 from brokerdemo.observe.metrics import Kind
 from brokerdemo.scenario import comparison
 from brokerdemo.scenario.failover_stages import STAGES, Stages
-from brokerdemo.scenario.intervals import CONFIDENCE, CONFIDENCE_MIN, Estimate, median_of
+from brokerdemo.scenario.intervals import CONFIDENCE, CONFIDENCE_MIN, Estimate, median_of_runs
 from brokerdemo.scenario.result import Result
 from brokerdemo.scenario.run import INTERRUPTED
 from brokerdemo.scenario.thresholds import RATIO, Threshold, aggregate, missing_note, shown, unit_of
 
 MISSING: Final = "missing"
+NOT_ENDED: Final = "not ended"
 _USUAL_AGGREGATION: Final[dict[Kind, str]] = {"ms": "med", "count": "count", "rate": "rate"}
 
 
@@ -41,6 +42,8 @@ class Row(NamedTuple):
     """The other cells."""
     median: Estimate | None
     worst: float | None
+    unended_ms: float | None
+    """The longest time that something had lasted without an end."""
     stages: Stages | None
     """The median of each stage, if there has been a failover."""
 
@@ -81,11 +84,28 @@ class _Source(NamedTuple):
             return shown(ratio.value, "", self.thresholds(metric, of_ratio=True)) if ratio else self._no_ratio(metric)
         samples = self.result.samples_of(metric, self.fault_kind)
         missing = self.result.missing_of(metric, self.fault_kind)
+        kind, unended = self.result.scenario.kind_of(metric), self.unended_ms(metric)
+        if unended and aggregation == "max":
+            return f">{shown(max(*unended, 0, *self.values(metric)), 'ms')}"
+        if not samples and unended:
+            return f">{shown(min(unended), 'ms')} ({NOT_ENDED})"
         if not samples:
             return MISSING if missing and counts_missing else ""
-        kind = self.result.scenario.kind_of(metric)
         text = shown(aggregate(aggregation, samples, kind), unit_of(aggregation, kind), self.thresholds(metric))
-        return f"{text} ({len(missing)} {MISSING})" if missing and counts_missing else text
+        counts = {NOT_ENDED: len(unended), MISSING: len(missing) - len(unended)}
+        lacking = ", ".join(f"{count} {word}" for word, count in counts.items() if count)
+        return f"{text} ({lacking})" if lacking and counts_missing else text
+
+    def unended_ms(self, metric: str) -> list[float]:
+        return [it.at_least_ms for it in self.result.missing_of(metric, self.fault_kind) if it.at_least_ms]
+
+    def median(self, metric: str) -> Estimate | None:
+        """Return the median. It has no confidence if the longest values are lacking, because they have not ended."""
+        runs = [[it.value for it in run.samples_of(metric, self.fault_kind)] for run in self.result.measured_runs]
+        if not any(runs):
+            return None
+        median = median_of_runs(list(filter(None, runs)))
+        return median._replace(confidence=0) if self.unended_ms(metric) else median
 
     def ratio(self, metric: str) -> Estimate | None:
         limits = [threshold.limit for threshold in self.thresholds(metric, of_ratio=True) if threshold.limit > 0]
@@ -150,8 +170,7 @@ def _main_metric(results: Sequence[Result]) -> str:
 
 def _table(metric: str, sources: Sequence[_Source]) -> Table:
     kind = sources[0].result.scenario.kind_of(metric)
-    values = [source.values(metric) for source in sources]
-    medians = [median_of(row) if row and kind != "rate" else None for row in values]
+    medians = [source.median(metric) if kind != "rate" else None for source in sources]
     cells = _sample_sizes(sources)
     first = "rate" if kind == "rate" else "med"
     cells[Column(metric, first)] = [source.cell(metric, first) or MISSING for source in sources]
@@ -170,7 +189,8 @@ def _table(metric: str, sources: Sequence[_Source]) -> Table:
             labels=[visible_line(column[at]) for column in labels.values()],
             cells=[column[at] for column in cells.values()],
             median=medians[at],
-            worst=max(values[at], default=None),
+            worst=max(source.values(metric), default=None),
+            unended_ms=max(source.unended_ms(metric), default=None),
             stages=source.stages(metric if metric in comparison.STAGE_METRICS else "writable_ms"),
         )
         for at, source in enumerate(sources)
@@ -193,7 +213,7 @@ def _sample_sizes(sources: Sequence[_Source]) -> dict[Column, list[str]]:
 
 def _further_aggregations(metric: str, kind: Kind, sources: Sequence[_Source]) -> Iterator[str]:
     """Yield the aggregations of the main metric that say more than its first column."""
-    if kind != "rate" and any(len(source.values(metric)) > 1 for source in sources):
+    if kind != "rate" and any(len(source.values(metric) + source.unended_ms(metric)) > 1 for source in sources):
         yield "max"
     has_several_per_run = any(len(source.values(metric)) > len(source.result.measured_runs) for source in sources)
     if kind == "count" and has_several_per_run:

@@ -59,6 +59,11 @@ class NoValue:
     why: str
     run: int = 1
     fault: str = ""
+    at_least_ms: float | None = None
+    """If it is the length of something that had not ended: how long that had lasted."""
+
+    def as_json(self) -> dict[str, object]:
+        return {"fault": self.fault, "why": self.why} | ({"at_least_ms": self.at_least_ms} if self.at_least_ms else {})
 
 
 @dataclass(frozen=True, slots=True)
@@ -199,7 +204,7 @@ def parse_all(
     for threshold in thresholds:
         if mistake := _mistake_in(threshold, kind_of(threshold.metric, metrics)):
             raise ThresholdError(f"{threshold.name}: {mistake}")
-    return tuple(thresholds)
+    return tuple(dict.fromkeys(thresholds))
 
 
 def kind_of(metric: str, own: Mapping[str, Kind]) -> Kind:
@@ -258,10 +263,9 @@ def aggregate(aggregation: str, samples: Sequence[Sample], kind: Kind) -> float:
             return statistics.fmean(values)
         case "med":
             return statistics.median(values)
-        case "rate" if samples[0].period_ms is not None:
-            return statistics.fmean(values, [sample.period_ms or 0 for sample in samples])
-        case "rate":
-            return sum(1 for value in values if value) / len(values)
+        case "rate":  # a value between 0 and 1 is a share already, and any other counts as true
+            shares = [value if 0 <= value <= 1 else 1 for value in values]
+            return statistics.fmean(shares, [sample.period_ms or 1 for sample in samples])
         case "count":
             return sum(values) if kind == "count" else len(values)
         case _:
@@ -290,7 +294,7 @@ def judge(
 
 
 def missing_note(missing: Sequence[NoValue], measured: int) -> str:
-    first = missing[0]
+    first = max(missing, key=lambda it: it.at_least_ms or 0)
     of = f"{len(missing)} of {measured + len(missing)} values missing"
     return f"{of}: run {first.run}{f', fault {first.fault}' if first.fault else ''}: {first.why}"
 

@@ -9,7 +9,7 @@ import json
 import math
 import typing
 from annotationlib import Format, ForwardRef, call_evaluate_function
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from itertools import product
@@ -19,7 +19,7 @@ from typing import Any, Final, Literal
 
 from brokerdemo.cluster.up_options import UpOptions, up_options
 from brokerdemo.common.errors import ClusterError, Code
-from brokerdemo.common.redaction import HIDDEN_VALUE
+from brokerdemo.common.redaction import HIDDEN_VALUE, named_secrets, shows_secrets
 from brokerdemo.common.signatures import signature_of
 from brokerdemo.testing.harness.control.cluster_arguments import FIELDS, reason_of
 lazy from brokerdemo.broker.settings.assignments import as_texts, shown_settings
@@ -67,12 +67,36 @@ def variants_of(scenario: Scenario, given: Axes, *, running: str = "") -> list[S
         _check_name(scenario, name, running)
         if not values or len(set(map(_label, values))) < len(values):
             raise ValueError(f"{name} needs one or more different values")
-    return [_variant(scenario, dict(zip(axes, values, strict=True))) for values in product(*axes.values())]
+    variants = [_variant(scenario, dict(zip(axes, values, strict=True))) for values in product(*axes.values())]
+    return [_without_secrets(variant, axes) for variant in variants]
+
+
+def _without_secrets(variant: Scenario, axes: Axes) -> Scenario:
+    """Label a secret by its place among the values, because names, reports and commands show the labels."""
+    places = {name: list(map(_label, axes[name])).index(variant.variant[name]) for name in secret_values(variant)}
+    return replace(variant, variant={**variant.variant, **{n: f"{HIDDEN_VALUE}{at + 1}" for n, at in places.items()}})
 
 
 def varies_topics(variant: Scenario) -> bool:
     """Return True if a variant has its own number of partitions or replicas."""
-    return any(_key(name) in _OF_TOPICS and _key(name) not in variant.arguments for name in variant.variant)
+    return not varied_options(variant).isdisjoint(_OF_TOPICS)
+
+
+def varied_options(variant: Scenario) -> set[str]:
+    """Return the names that a variant sets, with underscores, except those of its function's parameters."""
+    return set(map(_key, variant.variant)) - variant.arguments.keys()
+
+
+def vary_words(variants: Sequence[Mapping[str, str]]) -> Iterator[str]:
+    """Yield the options that give these variants, beginning with the first."""
+    for name in variants[0]:
+        yield from ("--vary", f"{name}={','.join(dict.fromkeys(variant[name] for variant in variants))}")
+
+
+def secret_values(variant: Scenario) -> dict[str, str]:
+    """Return the text arguments that are or contain secrets. `Scenario.variant` has placeholders for them."""
+    texts = {name: text for name in variant.variant if isinstance(text := variant.arguments.get(_key(name)), str)}
+    return {name: text for name, text in texts.items() if any(named_secrets(f"{name}={text}")) and not shows_secrets()}
 
 
 def parameters_of(scenario: Scenario) -> dict[str, inspect.Parameter]:
@@ -167,6 +191,8 @@ def _check_settings(settings: Mapping[str, str]) -> None:
         options = UpOptions(settings=tuple(settings.items()))
     except ClusterError as error:
         raise ValueError(reason_of(error)) from None
+    if len(as_texts(settings)) < len(settings):
+        raise ValueError(f"two of {', '.join(settings)} are the same setting")
     if note := options.selected_settings.note:
         raise ValueError(note)
     if secret := [name for name, text in shown_settings(settings).items() if text == HIDDEN_VALUE]:

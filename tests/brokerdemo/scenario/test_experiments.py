@@ -1,6 +1,7 @@
 """`scenario run` with variants and ratios: the order of the runs, the verdicts and the reports. Runs are simulated."""
 
 import csv
+import html
 import json
 import random
 from pathlib import Path
@@ -9,7 +10,7 @@ from xml.etree import ElementTree
 import pytest
 from markdown_it import MarkdownIt
 
-from brokerdemo.scenario import experiment, picture, runner
+from brokerdemo.scenario import experiment, picture, result_files, runner
 from brokerdemo.scenario.discovery import load_file
 from brokerdemo.scenario.run import Trouble
 from brokerdemo.scenario.variants import variants_of
@@ -19,7 +20,8 @@ FILE = """
 from brokerdemo.scenario import scenario
 
 @scenario({})
-async def mine(cluster, slow_ms: float = 0, noise: float = 0.05, outcome: str = "good"): ...
+async def mine(cluster, slow_ms: float = 0, noise: float = 0.05, outcome: str = "good", token: str = ""):
+    "A leader dies."
 """
 
 
@@ -36,6 +38,16 @@ def turns(monkeypatch, tmp_path):
         stages = {"detected": detected, "controller": detected, "reassigned": elected, "serving": serving}
         run.add_fault({key: FAULT[key] for key in FAULT if key != "moments"} | {"fault": "f1", "stages_ms": stages})
         run.note("writable_ms", "there was no failover" if arguments["outcome"] == "missing" else serving, "f1")
+        if arguments["outcome"] == "many":
+            for n in range(100):
+                run.note("writable_ms", 9000 if n >= 90 else 60, "f1")
+        if arguments["outcome"] == "endless":
+            del run.samples["writable_ms"]
+            run.note("writable_ms", "the outage had not ended", "f1", 5000)
+            run.trouble = Trouble("assertion", "story", "too few replicas are in sync")
+        if arguments["outcome"] == "blocks":
+            Path("out/report.html").mkdir()
+            Path("summary.md").mkdir()
         if arguments["outcome"] == "broken":
             run.trouble = Trouble("could_not_run", "setup", "no cluster")
         if arguments["outcome"] == "interrupted" and run.number == 3:
@@ -144,7 +156,18 @@ def test_noise_beyond_the_budget_is_not_judged(run):
         (["--vary", "slow_ms=1,x"], "expected a number"),
         (["--for", "1m", "--repeat", "2"], "cannot be combined"),
         (["--for", "0s"], "--for"),
-        (["--against", "nowhere"], "is not a directory"),
+        (["--against", "nowhere"], "git worktree add --detach nowhere main"),
+        (["--against", ""], "--against is empty"),
+        (["--repeat", "0"], "at least 1"),
+        (["--only-run", "0"], "at least 1"),
+        (["--self-test", "--repeat", "2"], "cannot be combined"),
+        (["--cluster", "default"], "--on default"),
+        (["--no-like-kafka", "--vary", "like-kafka=true"], "because it is varied"),
+        (["--vary", "reassign.delay=1s", "--vary", "reassign.delay.ms=5"], "the same setting"),
+        (["--bootstrap", "127.0.0.1:1", "--dry-run", "--threshold", "typo:max<1"], "nothing records"),
+        (["mine.py"], "have a scenario mine"),
+        (["--junit", "a.txt", "--markdown", "a.txt"], "two reports"),
+        (["--junit", "out/result.json"], "two reports"),
         (["--markdown", "mine.py"], "is not a Markdown file"),
         (["--plot", "mine.py"], "neither SVG"),
         (["--plot", "a.svg"], "needs matplotlib"),
@@ -189,3 +212,70 @@ def test_a_declared_ratio_takes_turns_with_the_first_variant_in_pytest(place, co
     (declared,) = load_file(Path("mine.py"))
     result = experiment.run_variant(variants_of(declared, {}), place, runner.RunOptions(out=Path("out")))
     assert (result.exit_code, {variant for _, variant in turns}) == (code, variants)
+
+
+def test_many_values_of_one_run_give_no_interval(run):
+    ran = run("--vary", "outcome=good,many", "--repeat", "1")
+    assert "interval" not in ran.out
+    assert json.loads(Path("out/result.json").read_text())["results"][1]["median"]["low"] is None
+
+
+def test_the_picture_and_the_summary_have_the_judged_value_and_the_reason(run, monkeypatch):
+    monkeypatch.setattr(picture, "is_available", lambda: True)
+    files = ["--markdown", "summary.md", "--plot", "a.svg"]
+    ran = run("--vary", "outcome=many,endless", "--threshold", "writable_ms:p(99)<2345", *files)
+    assert row_of(ran, "endless")[1:5] == [">5000", "ms", "(not", "ended)"]
+    texts = set(ElementTree.parse("a.svg").getroot().itertext())
+    assert {"failed: writable_ms p(99)<2345: 9000 ms (p(99)", "failed: too few replicas are in sync"} <= texts
+    assert {"limit", "judged value", "not ended"} <= texts
+    assert "| **failed** `6 of 6 values missing: run 1, fault f1: the outage" in Path("summary.md").read_text()
+
+
+def test_a_second_command_keeps_the_earlier_results_elsewhere(run, home):  # noqa: F811
+    assert run("--vary", "slow_ms=0,900", "--threshold", "writable_ms:max<500", "--junit", "j.xml").code == 10
+    Path("out/notes").mkdir()
+    ran = run("--junit", "j.xml")
+    assert (ran.code, [path.name for path in Path("out").iterdir() if path.is_dir()]) == (0, ["notes"])
+    (aside,) = home.glob("runs/replaced-*")
+    assert aside.name in ran.err
+    assert all("<failure" in (aside / name).read_text() for name in ("junit.xml", "earlier-j.xml"))
+    assert (aside / "2-mine-slow_ms=900" / "result.json").exists()
+
+
+@pytest.mark.parametrize(("directories", "junit"), [([Path("out")], None), ([], Path("j.xml"))])
+def test_a_place_that_another_command_writes_to_is_refused(directories, junit, run, turns):
+    with result_files.claimed(directories, junit):
+        ran = run("--junit", "j.xml")
+    assert (ran.code, "another run is writing" in ran.err, turns) == (4, True, [])
+
+
+@pytest.mark.parametrize(("limit", "code", "verdict"), [(500, 7, "PASSED"), (1, 10, "FAILED")])
+def test_a_report_that_cannot_be_written_costs_neither_the_verdict_nor_the_others(limit, code, verdict, run):
+    files = ["--markdown", "summary.md", "--junit", "j.xml"]
+    ran = run("--vary", "outcome=blocks", "--threshold", f"writable_ms:max<{limit}", *files)
+    assert (ran.code, ran.lines[-1].split()[0]) == (code, verdict)
+    assert all(f"{name} cannot be written" in ran.err for name in ("out/report.html", "summary.md"))
+    assert "<testcase" in Path("j.xml").read_text()
+
+
+def test_the_report_says_what_has_run_and_how_to_repeat_it_without_secrets(run):
+    kill = ["--bootstrap", "127.0.0.1:1", "--kill", "ctl --key sesame {broker}"]
+    ran = run("--vary", "token=tiger,lion", "--seed", "7", *kill)
+    page = Path("out/report.html").read_text()
+    assert "A leader dies.</p><p>Load: none. Seed 7." in page
+    assert "brokerdemo scenario run mine.py --seed 7 --repeat 6 --vary 'token=***1,***2'" in html.unescape(page)
+    written = [ran.out, *(f"{path} {path.read_text()}" for path in Path("out").rglob("*.*"))]
+    assert [word for word in ("tiger", "sesame") if word in "".join(written)] == []
+
+
+@pytest.mark.parametrize(
+    ("source", "says"),
+    [
+        ("scenario(brokers=1)(other)", "declares other, which would not run"),
+        ("a, b = scenario(brokers=1)(other), scenario(brokers=2)(other)", "declares other more than once"),
+    ],
+)
+def test_no_declaration_is_dropped_or_hidden(source, says, run):
+    Path("mine.py").write_text(f"{FILE.format('')}\nasync def other(cluster): ...\n{source}\n")
+    ran = run()
+    assert (ran.code, says in ran.err) == (11, True)

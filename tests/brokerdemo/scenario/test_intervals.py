@@ -6,8 +6,10 @@ import random
 import pytest
 
 from brokerdemo.scenario import intervals
-from brokerdemo.scenario.comparison import PAIRS_MIN
-from brokerdemo.scenario.intervals import median_of, ratio_of
+from brokerdemo.scenario.comparison import PAIRS_MIN, judge_ratio
+from brokerdemo.scenario.intervals import median_of, median_of_runs, ratio_of
+from brokerdemo.scenario.run import Run
+from brokerdemo.scenario.thresholds import parse_flag
 
 
 @pytest.mark.parametrize(
@@ -63,6 +65,57 @@ def test_a_few_pairs_decide_nothing():
     assert 1.3 < ratio_of([(9, 1)] * PAIRS_MIN).low < 9
 
 
-@pytest.mark.parametrize(("pair", "ratio"), [((0, 0), 1), ((3, 3), 1), ((1, 0), math.inf), ((0, 1), 0)])
-def test_equal_values_and_zeros_have_an_exact_ratio(pair, ratio):
-    assert ratio_of([pair] * 10, limit=1)[:3] == (ratio, ratio, ratio)
+def test_equal_values_have_an_exact_ratio():
+    assert ratio_of([(3, 3)] * 10, limit=1)[:3] == (1, 1, 1)
+
+
+def test_the_interval_of_a_median_counts_runs():
+    assert median_of_runs([range(600)]).confidence == 0
+    assert median_of_runs([[n, n + 10, n + 1000] for n in range(6)])[1:] == (10, 15, 0.95)
+
+
+def outcome(values, kind, threshold="m:ratio<1.3"):
+    """Judge a ratio on pairs of our value and the baseline's."""
+    pairs = [(Run(1, 0), Run(1, 0)) for _ in values]
+    for runs, pair in zip(pairs, values, strict=True):
+        for run, value in zip(runs, pair, strict=True):
+            run.note("m", value, "")
+    verdict = judge_ratio(parse_flag(threshold), pairs, kind)
+    return "passed" if verdict.passed else "failed" if verdict.is_judged else "not judged", verdict.value
+
+
+TRIPLED = [(1, 1), (1, 0), (1, 0), *[(0, 0)] * 13]
+
+
+@pytest.mark.parametrize("kind", ["rate", "count", "ms"])
+@pytest.mark.parametrize(
+    ("values", "expected"),
+    [
+        (TRIPLED, ("not judged", 3)),
+        (TRIPLED * 10, ("failed", 3)),
+        ([(1, 1), (0, 0)] * 40, ("passed", 1)),
+        ([(0, 0)] * 40, ("not judged", None)),
+        ([(1, 0)] * 12, ("failed", math.inf)),
+        ([(0, 1)] * 10, ("passed", 0)),
+    ],
+)
+def test_values_that_are_often_0_are_compared_by_their_means(values, expected, kind):
+    assert outcome(values, kind) == expected
+
+
+def test_rare_bursts_and_rare_failures_count():
+    assert outcome([(21, 1), *[(1, 1)] * 9] * 2, "count") == ("not judged", 3)
+    assert outcome([(1, 1)] * 10, "rate", "m:ratio>0.9") == ("not judged", 1)
+
+
+@pytest.mark.parametrize("share", [0.06, 0.3])
+def test_repeated_looks_rarely_exclude_the_true_ratio_of_two_rates(share):
+    rng, misses = random.Random(3), 0
+    for trial in range(100):
+        pairs = [(rng.random() < 1.3 * share, rng.random() < share) for _ in range(100)]
+        excesses = [value / 1.3 - baseline for value, baseline in pairs if value or baseline]
+        bets = ([sign * it for it in excesses[:n]] for sign in (1, -1) for n in range(len(excesses) + 1))
+        misses += any(map(intervals._has_won, bets))
+        if trial < 3:
+            assert (intervals.ratio_of_means(pairs).low > 1.3) == intervals._has_won(excesses), "the bet is the same"
+    assert misses <= 5

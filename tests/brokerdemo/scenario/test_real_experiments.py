@@ -1,13 +1,19 @@
 """Another checkout, a soak, and a loss, on real clusters."""
 
 import json
+import os
+import shutil
 import signal
 import subprocess
 import sys
 from pathlib import Path
 
+import psutil
 import pytest
 
+from brokerdemo.scenario import checkout, picture
+from brokerdemo.scenario.result import PACKAGE
+from brokerdemo.scenario.runner import Runner
 from tests.brokerdemo.cli.conftest import cli, environ_of, home  # noqa: F401 (fixtures)
 
 pytestmark = pytest.mark.processes
@@ -72,8 +78,103 @@ def test_an_editable_install_never_gives_the_baseline_our_code(folder, costs, tm
         assert (process.returncode, "instead of its own" in rows[0]["trouble"]["message"]) == (11, True)
 
 
-def test_a_directory_without_the_project_is_no_baseline(cli, tmp_path, monkeypatch):  # noqa: F811
-    monkeypatch.chdir(tmp_path)
+@pytest.fixture
+def here(tmp_path, monkeypatch):
+    """Our checkout as the working directory, beside `main`. A comparison in this process changes the import paths."""
+    for name in ("main", "branch"):
+        (tmp_path / name).mkdir()
+    monkeypatch.chdir(tmp_path / "branch")
+    monkeypatch.setattr(sys, "path", sys.path[:])
+    monkeypatch.setenv("PYTHONPATH", os.environ.get("PYTHONPATH", ""))
+    return tmp_path / "branch"
+
+
+def test_our_side_prefers_its_own_code_to_an_installed_copy(here, monkeypatch):
+    started = []
+    monkeypatch.setattr(os, "execve", lambda *arguments: started.append(arguments))
+    (here / "src").mkdir()
+    checkout.both_sides(Path("../main"))[0].enter()
+    assert (sys.path[:2], started) == ([str(here), str(here / "src")], [])
+    (here / "brokerdemo").mkdir()
+    (here / "brokerdemo" / "__main__.py").touch()
+    checkout.both_sides(Path("../main"))[0].enter()
+    ((_, words, environment),) = started
+    assert (words[1:4], environment["PYTHONPATH"].split(os.pathsep)[0]) == (["-P", "-m", "brokerdemo"], str(here))
+
+
+@pytest.mark.long
+def test_each_clone_runs_its_own_brokerdemo_and_the_output_says_so(here, home):  # noqa: F811
+    for clone in (here, here.with_name("main")):
+        shutil.copytree(PACKAGE, clone / "brokerdemo")
+        (clone / "mine.py").write_text(QUICK.format("", "pass"))
+    with command(home, here, "mine.py", "--against", "../main", "--repeat", "1", "--markdown", "a.md") as process:
+        output = process.stdout.read()
+    for side, clone in {"here": here, "../main": here.with_name("main")}.items():
+        line = f"{side} ran {clone / 'mine.py'} with {clone / 'brokerdemo'}"
+        assert (line in output, line in Path("a.md").read_text()) == (True, True)
+
+
+QUICK = """
+import os, signal, subprocess, time
+from brokerdemo.scenario import scenario
+
+def hang():
+    signal.signal(signal.SIGTERM, signal.SIG_IGN)
+    child = subprocess.Popen(["sleep", "600"])
+    with open("../hangs", "w") as pipe:
+        print(child.pid, file=pipe)
+    child.wait()
+{}
+@scenario(brokers=1, topics={{}}, timeout="1s", session_timeout="500ms")
+async def mine(cluster):
+    {}
+"""
+
+
+@pytest.mark.parametrize(
+    ("source", "says"),
+    [
+        (QUICK.format("time.sleep(600)", "pass"), "hangs: it has not imported"),
+        pytest.param(QUICK.format("", "time.sleep(600)"), "hangs: it has not made its run", marks=pytest.mark.long),
+        pytest.param(QUICK.format("import trio", "await trio.sleep(600)"), "its timeout", marks=pytest.mark.long),
+    ],
+    ids=["import", "blocked", "waiting"],
+)
+def test_a_baseline_that_hangs_ends_the_comparison(source, says, cli, here, monkeypatch):  # noqa: F811
+    monkeypatch.setattr(Runner, "_on_cluster", lambda *_: None)
+    monkeypatch.setattr(picture, "is_available", lambda: False)
+    opened = checkout.Baseline.open
+
+    def open_and_hurry(baseline):
+        opened(baseline)
+        monkeypatch.setattr(checkout, "LOAD_WITHIN_S", 0.2 if "imported" in says else 10)
+        monkeypatch.setattr(checkout, "AROUND_STORY_S", 0 if "made" in says else 60)
+
+    monkeypatch.setattr(checkout.Baseline, "open", open_and_hurry)
+    Path("mine.py").write_text(QUICK.format("", "pass"))
+    Path("../main/mine.py").write_text(source)
+    ran = cli("scenario run mine.py --against ../main")
+    assert (ran.code, says in ran.lines[-1]) == (11, True), ran.out
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGKILL])
+@pytest.mark.parametrize("places", [("hang()", "pass"), ("", "hang()")], ids=["import", "run"])
+def test_no_process_of_a_hanging_baseline_outlives_the_command(places, number, here, home):  # noqa: F811
+    Path("mine.py").write_text(QUICK.format("", "pass"))
+    Path("../main/mine.py").write_text(QUICK.format(*places))
+    os.mkfifo("../hangs")
+    with command(home, here, "mine.py", "--against", "../main") as process:
+        sleeper = int(Path("../hangs").read_text())
+        descendants = psutil.Process(process.pid).children(recursive=True)
+        assert sleeper in [it.pid for it in descendants]
+        process.send_signal(number)
+        process.communicate(timeout=15)
+    _, alive = psutil.wait_procs(descendants, timeout=10)
+    assert [it.cmdline() for it in alive if it.status() != psutil.STATUS_ZOMBIE] == []
+
+
+def test_a_directory_without_the_project_is_no_baseline(cli, here):  # noqa: F811
     Path("empty").mkdir()
     ran = cli("scenario run kill_master --against empty")
     assert (ran.code, "nothing to compare with" in ran.err) == (2, True)

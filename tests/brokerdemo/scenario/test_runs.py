@@ -247,11 +247,33 @@ def test_the_example_of_the_manual_passes(home: Path, call: Call) -> None:
 def test_out_replaces_earlier_results_but_no_other_file(name: str, home: Path, call: Call, shared: Shared) -> None:
     words = (*shared, str(write(home, "fine", "pass")), "--out", ".")
     assert [call(*words)[0], call(*words, "--junit", "junit.xml")[0]] == [0, 0]
-    assert (home / "events.ndjson").read_text().count('"seq": 1,') == 1
+    assert (home / "events.ndjson").read_text().count('"scenario_started"') == 1
     (home / name).write_text("mine")
     code, _, err = call(*words)
     assert (code, (home / name).read_text()) == (Code.CONFLICT, "mine")
     assert f"{name} was not written by a scenario" in err
+
+
+@pytest.mark.processes
+def test_a_run_on_a_running_cluster_has_only_its_own_events_and_says_what_is_not_applied(
+    home: Path, call: Call, shared: Shared
+) -> None:
+    file = write(home, "guest", "await cluster.mark('here')", "brokers=3, topics={'t': (2, 2), 'u': (1, 1)}")
+    code, out, _ = call(*shared, str(file), "--repeat", "2", "--out", "out")
+    events = [json.loads(line) for line in (home / "out" / "events.ndjson").read_text().splitlines()]
+    assert (code, [event["run"] for event in events if event["event"] == "mark"]) == (0, [1, 2])
+    assert "not applied to this cluster: brokers, topic u:1:1\n" in out
+
+
+@pytest.mark.processes
+def test_an_outage_that_does_not_end_has_its_length_and_its_cause(home: Path, call: Call) -> None:
+    body = "await cluster.writable(await cluster.kill('leader:t/0'), within='500ms')"
+    file = write(home, "stuck", body, f"{SMALL}, settings={{'min.insync.replicas': '2'}}")
+    (run,) = json.loads(call(str(file), "--markdown", "a.md", "--json")[1])["runs"]
+    (missing,) = run["missing"]["writable_ms"]
+    assert (missing["at_least_ms"] >= 500, "had not ended after" in missing["why"]) == (True, True)
+    summary = (home / "a.md").read_text()
+    assert ("wait with" in summary, "min.insync.replicas=2 are in sync" in summary) == (False, True)
 
 
 @pytest.mark.processes

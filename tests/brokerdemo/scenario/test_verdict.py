@@ -1,5 +1,7 @@
 """How the runs of a scenario add up to its verdict, its exit code and its JUnit report. No cluster starts here."""
 
+import json
+import re
 from pathlib import Path
 from xml.etree import ElementTree
 
@@ -14,6 +16,8 @@ from brokerdemo.scenario.external_run import last_result
 from brokerdemo.scenario.report import lines, verdict_line
 from brokerdemo.scenario.result import Result, environment_of
 from brokerdemo.scenario.run import Run, Trouble
+from brokerdemo.scenario.thresholds import Sample, aggregate
+from tests.brokerdemo.cli.conftest import FAULT
 
 FAILED, BROKEN = Trouble("assertion", "story", "too few"), Trouble("could_not_run", "heal", "broker 1 stays dead")
 NOT_JUDGED = Trouble("not_judged", "story", "the load began after the last fault")
@@ -171,3 +175,30 @@ def test_a_ratio_of_a_count_compares_the_totals_of_the_runs():
     for run in (theirs, *[ours] * 5):
         run.note("errors", 1, "")
     assert comparison.ratio([(ours, theirs)], "errors", "count")[0].value == 5
+
+
+def test_junit_hides_no_failed_run_behind_another():
+    assert "run 1: too few" in junit(finished([FAILED, BROKEN]))
+
+
+def test_a_share_is_not_rounded_up_to_true():
+    assert aggregate("rate", [Sample(0.25), Sample(0.75), Sample(0), Sample(7)], "rate") == 0.5
+
+
+@pytest.mark.parametrize(
+    ("values", "blamed"),
+    [
+        ([[1, 2], [3, 900, 4], [600]], (2, "f2")),
+        ([[1, 2], ["there was no failover", 900], [950]], (2, "f1")),
+    ],
+)
+def test_the_report_opens_on_the_fault_that_is_to_blame(values, blamed):
+    result = finished([None] * len(values))
+    for run, of_run in zip(result.runs, values, strict=True):
+        run.missing.clear()
+        for number, value in enumerate(of_run, 1):
+            run.add_fault(FAULT | {"fault": f"f{number}"})
+            run.note("recovery_ms", value, f"f{number}")
+    result.finish()
+    page = json.loads(re.search(r'id="recording">(.*?)</script>', html_report.of_result(result))[1])
+    assert (page["run"], page["fault"]) == blamed
