@@ -15,7 +15,7 @@ from coordination.tools.commands import run as run_tool
 lazy from coordination.properties import ConfigError, lines_of, parse_properties
 lazy from coordination.server.ensemble_config import version_of
 lazy from coordination.server.main import check, run
-lazy from coordination.server.server_config import build
+lazy from coordination.server.server_config import ALL_WORDS, build
 lazy from coordination.server.server_log import open_server_log
 
 _SERVE_EPILOG = """\
@@ -36,6 +36,12 @@ def milliseconds(text: str) -> int:
     return value
 
 
+def _words(text: str) -> str:
+    if unknown := {word.strip() for word in text.split(",")} - {*ALL_WORDS, "all", "*", ""}:
+        raise argparse.ArgumentTypeError(f"{min(unknown)!r} is not one of {', '.join(sorted(ALL_WORDS))}")
+    return text
+
+
 def build_parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog="coordination",
@@ -52,18 +58,20 @@ def build_parser() -> argparse.ArgumentParser:
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     option = serve.add_argument
-    option("--config", type=Path, metavar="FILE", help="read settings from this zoo.cfg (Apache ZooKeeper's format)")
-    option("--check", type=Path, metavar="FILE", help="validate this zoo.cfg, print the effective settings and exit")
+    file, data = serve.add_mutually_exclusive_group().add_argument, serve.add_mutually_exclusive_group().add_argument
+    file("--config", type=Path, metavar="FILE", help="read settings from this zoo.cfg (Apache ZooKeeper's format)")
+    file("--check", type=Path, metavar="FILE", help="validate this zoo.cfg, print the effective settings and exit")
     option("--props", type=Path, metavar="FILE", help="read key=value properties, as Java takes with -D, from FILE")
     option("--host", help="address to listen on (default: 127.0.0.1)")
     option("--port", type=port_number, help="client port; 0 picks a free port (default: 2181)")
-    option("--data", type=Path, metavar="DIR", help="directory for transaction logs and snapshots")
-    option("--in-memory", action="store_true", help="keep data in memory only; it is lost when the server stops")
+    data("--data", type=Path, metavar="DIR", help="directory for transaction logs and snapshots")
+    data("--in-memory", action="store_true", help="keep data in memory only; it is lost when the server stops")
     option("--ready-fd", type=int, metavar="FD", help="write 'ready PORT' to this file descriptor once serving")
     option("--log-fd", type=int, metavar="FD", help="also write the server's log to this file descriptor")
     option(
         "--4lw",
         dest="words",
+        type=_words,
         metavar="WORDS",
         help="comma-separated four letter words to enable, or 'all' (default: srvr)",
     )
@@ -76,7 +84,6 @@ def build_parser() -> argparse.ArgumentParser:
     option(
         "--log-level",
         choices=("debug", "info", "warning", "error"),
-        default="info",
         help="lowest level of messages to log (default: info)",
     )
     option("--log-file", type=Path, metavar="FILE", help="also log to FILE as JSON lines; see log.maxfilesize")
@@ -94,7 +101,7 @@ def _serve(options: argparse.Namespace) -> int:
     def read(file: Path) -> dict[str, str]:
         text = read_settings(file)
         for key, line in lines_of(text).items():
-            places.setdefault(key.removeprefix("-D").removeprefix("zookeeper."), f"{file}:{line}")  # the first one wins
+            places.setdefault(_plain(key), f"{file}:{line}")  # the first one wins
         return parse_properties(text)
 
     try:
@@ -103,15 +110,17 @@ def _serve(options: argparse.Namespace) -> int:
         dynamic = read(Path(dynamic_file)) if dynamic_file else None
         if dynamic is not None and dynamic_file and (version := version_of(dynamic_file)):
             dynamic["version"] = version
-        my_id = _my_id(zoo_cfg.get("dataDir"))
         properties = read(options.props) if options.props else {}
-        login = "java.security.auth.login.config"
-        jaas_file = zoo_cfg.get(login) or properties.get(login) or properties.get("-D" + login)
+        settings = {_plain(key): value for key, value in properties.items()} | zoo_cfg
+        my_id = _my_id(options.data) or _my_id(settings.get("dataDir"))
+        jaas_file = settings.get("java.security.auth.login.config")
         jaas_text = read_settings(jaas_file) if jaas_file else None
         config = build(zoo_cfg, properties, given, jaas_text=jaas_text, dynamic=dynamic, my_id=my_id, places=places)
         config = replace(config, file=config_file)
         if options.check:
-            report = "\n".join(check(config))
+            print("\n".join(check(config)))
+            return 0
+        server_log = open_server_log(config.log, options.log_level or "info", config.audit, fd=options.log_fd)
     except (OSError, TextFileError) as error:
         hint = " Check the paths given, and those inside the files." if isinstance(error.__cause__, OSError) else ""
         sentence = str(error) if str(error).endswith((".", "?")) else f"{error}."
@@ -120,18 +129,15 @@ def _serve(options: argparse.Namespace) -> int:
     except ConfigError as error:
         print(f"Cannot use the settings: {error.located(places)}", file=sys.stderr)
         return Exit.USAGE
-    if options.check:
-        print(report)
-        return 0
-    try:
-        server_log = open_server_log(config.log, options.log_level, config.audit, fd=options.log_fd)
-    except ConfigError as error:
-        print(f"Cannot use the settings: {error.located(places)}", file=sys.stderr)
-        return Exit.USAGE
     return run(config, server_log, ready_fd=options.ready_fd)
 
 
-def _my_id(data_dir: str | None) -> str | None:
+def _plain(key: str) -> str:
+    """Return the key in zoo.cfg for a property, such as `snapCount` for `-Dzookeeper.snapCount`."""
+    return key.removeprefix("-D").removeprefix("zookeeper.")
+
+
+def _my_id(data_dir: str | Path | None) -> str | None:
     """Return the first line of the `myid` file in `data_dir`, or None if there is no such file."""
     file = None if data_dir is None else Path(data_dir, "myid")
     return read_text(file).partition("\n")[0].strip() if file is not None and file.is_file() else None

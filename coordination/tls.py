@@ -175,24 +175,24 @@ def client_context(settings: TlsSettings) -> ssl.SSLContext:
 
 
 def _configure(context: ssl.SSLContext, settings: TlsSettings) -> None:
-    versions = sorted(_VERSIONS[each] for each in settings.protocols)
+    protocols = _set_ciphers(context, settings) if settings.ciphers else settings.protocols
+    versions = sorted(_VERSIONS[each] for each in protocols)
     context.minimum_version, context.maximum_version = versions[0], versions[-1]
     context.options |= ssl.OP_NO_RENEGOTIATION | ssl.OP_NO_COMPRESSION
     # As in Java, trust every certificate in the trust store, even one that is not a root CA.
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
-    if settings.ciphers:
-        _set_ciphers(context, settings.ciphers)
     if settings.key_store is not None or context.protocol == ssl.PROTOCOL_TLS_SERVER:
         _load_key(context, settings)
     if context.verify_mode != ssl.CERT_NONE:
         _load_trust(context, settings)
 
 
-def _set_ciphers(context: ssl.SSLContext, names: tuple[str, ...]) -> None:
-    """Select the TLS 1.2 cipher suites by their Java names. OpenSSL always enables the TLS 1.3 suites."""
+def _set_ciphers(context: ssl.SSLContext, settings: TlsSettings) -> list[str]:
+    """Select the cipher suites by their Java names. Return the enabled protocols that have a suite, as Java does."""
+    newer = [name for name in settings.ciphers if name in TLS_13_SUITES]
     older = []
-    for name in names:
-        if name in TLS_13_SUITES:
+    for name in settings.ciphers:
+        if name in newer:
             continue
         try:
             context.set_ciphers(_openssl_name(name))
@@ -201,6 +201,11 @@ def _set_ciphers(context: ssl.SSLContext, names: tuple[str, ...]) -> None:
         older.append(_openssl_name(name))
     if older:
         context.set_ciphers(":".join(older))
+    if newer:
+        context.set_ciphersuites(":".join(newer))
+    if protocols := [each for each in settings.protocols if (newer if each == "TLSv1.3" else older)]:
+        return protocols
+    raise TlsError(f"ssl.ciphersuites has no suite of {settings.protocols[0]}. Add one, or set ssl.enabledProtocols")
 
 
 def _openssl_name(java: str) -> str:

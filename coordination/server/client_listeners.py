@@ -31,16 +31,17 @@ class PortTakenError(Exception):
     """The server cannot listen on a port. The message gives the cause and a remedy."""
 
 
-def listen(host: str, port: int, backlog: int = -1, *, hint: str = "") -> socket.socket:
+def listen(host: str, port: int, backlog: int = -1, *, hint: str = "", is_trial: bool = False) -> socket.socket:
     """Open a listening socket. Port 0 picks a free port, and a `backlog` <= 0 selects BACKLOG.
 
+    With `is_trial`, the socket is only bound, so that no client can connect to it.
     Raises `PortTakenError`. If `hint` is given, it replaces the default advice in the error message.
     """
     where = Address(host, port)
     try:
         info = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
         family, kind, protocol, _, address = info[0]
-        check_free(host, port)
+        check_free(host, 0 if is_trial else port)
         listener = socket.socket(family, kind, protocol)
         try:
             # Lets a killed server rebind its port at once, instead of waiting a minute for TIME_WAIT to end.
@@ -49,7 +50,8 @@ def listen(host: str, port: int, backlog: int = -1, *, hint: str = "") -> socket
                 listener.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
             listener.setblocking(False)
             listener.bind(address)
-            listener.listen(BACKLOG if backlog <= 0 else backlog)
+            if not is_trial:
+                listener.listen(BACKLOG if backlog <= 0 else backlog)
         except OSError:
             listener.close()
             raise
@@ -62,7 +64,7 @@ def listen(host: str, port: int, backlog: int = -1, *, hint: str = "") -> socket
             advice = hint or "This machine does not have that address. Set one that it has, as in clientPortAddress."
         else:
             advice = hint or "Another server may hold the port. Choose one with --port, or stop the other."
-        raise PortTakenError(f"Cannot listen on {where}: {error.strerror or error}. {advice}") from None
+        raise PortTakenError(f"Cannot listen on {where}: {error.strerror or error}. {advice}") from error
     return listener
 
 

@@ -159,10 +159,20 @@ def _ensemble(
         configuration = parse_configuration("\n".join(membership))
     except RemoteProtocolError as error:
         raise ConfigError(f"{error}. {_WHAT_TO_DO}") from None
+    _check_distinct(configuration)
     own = members[own_id]
     if own.client is not None:
         _check_client_port(static, own.client, own.key)
     return EnsembleLines(own.client, own_id, configuration)
+
+
+def _check_distinct(configuration: Configuration) -> None:
+    """Check that no two members have the same quorum or election address."""
+    owners: dict[Address, int] = {}
+    for member in configuration.members.values():
+        for address in (member.quorum_address, member.election_address):
+            if (owner := owners.setdefault(address, member.id)) != member.id:
+                raise ConfigError(f"server.{member.id} and server.{owner} both have the address {address}. Change one.")
 
 
 def _check_files(static: Mapping[str, str], dynamic: Mapping[str, str]) -> None:
@@ -274,6 +284,9 @@ def ensemble_settings(
     for key, value in limits.items():
         if not value:
             raise ConfigError(f"{key} is not set, and an ensemble needs it. Add a line such as {key}=5 (in ticks).")
+    role = "observer" if configuration.members[my_id].observes else "participant"
+    if (peer_type := reader.text("peerType", role)).lower() != role:
+        raise ConfigError(f"peerType={peer_type}, but the line server.{my_id} says {role}. Make them equal.")
     timing = Timing(tick_ms, limits["initLimit"], limits["syncLimit"])
     request_bytes_max = reader.integer("jute.maxbuffer", FRAME_BYTES_MAX)
     extra_bytes = reader.integer("jute.maxbuffer.extrasize", request_bytes_max)
@@ -286,16 +299,18 @@ def ensemble_settings(
         committed_txns_max=reader.integer("commitLogCount", TXNS_MAX, at_least=1),
         tls=_member_tls(reader, merged),
         voters_min=VOTERS_MIN if reader.flag("standaloneEnabled", True) else 1,
-        votes_when_empty=reader.text("db.autocreate", "true").lower() in ("true", "yes"),
+        votes_when_empty=reader.flag("db.autocreate", True),
         packet_bytes_max=max(request_bytes_max + max(extra_bytes, request_bytes_max), _PACKET_BYTES_AT_LEAST),
         connect_timeout_ms=max(0, reader.integer("cnxTimeout", 5000)) or 5000,
-        keep_alive=reader.text("tcpKeepAlive", "false").lower() in ("true", "yes"),
+        keep_alive=reader.flag("tcpKeepAlive", False),
     )
 
 
 def _member_tls(reader: ConfigReader, merged: Mapping[str, str]) -> MemberTlsSettings | None:
     encrypts, accepts_plain = reader.flag("sslQuorum", False), reader.flag("portUnification", False)
     if not encrypts and not accepts_plain:
+        for key in (key for key in merged if key.startswith(QUORUM) and not reader.has("sslQuorum")):
+            raise ConfigError(f"{key} is set, but members would connect without TLS. Set sslQuorum to true, or false.")
         return None
     values = {f"ssl.{key.removeprefix(QUORUM)}": value for key, value in merged.items() if key.startswith(QUORUM)}
     try:

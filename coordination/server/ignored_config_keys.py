@@ -1,7 +1,7 @@
 """The zoo.cfg keys and system properties that Apache ZooKeeper supports and this server ignores.
 
-* A zoo.cfg that works with Apache ZooKeeper also works here. The ignored keys are logged in a single line. Keys in
-  EXPLAINED also get a warning, because users would expect them to have an effect.
+* The ignored keys are logged in a single line. Keys in EXPLAINED also get a warning, because users would expect them
+  to have an effect. Keys in REFUSED stop the server, because its clients or its operator would miss their effect.
 * Keys that ZooKeeper parses as a number or a boolean must have a valid value here too (`check_ignored`).
 
 ZooKeeper counterparts: QuorumPeerConfig.parseProperties, and the settings in the administrator's guide.
@@ -12,7 +12,7 @@ lazy import difflib
 
 from coordination import tls
 from coordination.auth import authentication
-from coordination.properties import ConfigReader
+from coordination.properties import ConfigError, ConfigReader
 from coordination.server.ensemble_config import QUORUM
 
 # Settings of ensembles.
@@ -77,28 +77,32 @@ OF_MEMBERS = frozenset(
 )
 """Keys that an ensemble member uses but a standalone server ignores."""
 
-EXPLAINED = {
+REFUSED = {
     "connection_throttle_freeze_time": "clients are rejected only when connection_throttle_tokens run out",
     "connection_throttle_weight_enabled": "every client that connects takes one token",
+    "fips-mode": "TLS uses the system's OpenSSL, and SASL still offers DIGEST-MD5",
+    "largeRequestThreshold": "requests are limited by jute.maxbuffer only",
+    "oraclePath": "a quorum is always a majority, so an ensemble of two stops when one member fails",
+    "throttled_op_wait_time": "no request is rejected with -127; under load, requests wait in their sockets",
+}
+"""Keys that are rejected if they are enabled, each with a description of what this server does instead."""
+
+EXPLAINED = {
     "sslQuorum": "there is no quorum to encrypt",
     "requireClientAuthScheme": "Apache ZooKeeper does not read it, either. sessionRequireClientSASLAuth=true rejects "
     "clients that have not authenticated with SASL",
-    "throttled_op_wait_time": "no request is rejected with -127; under load, requests wait in their sockets",
-    "largeRequestThreshold": "requests are limited by jute.maxbuffer only",
     "largeRequestMaxBytes": "requests are limited by jute.maxbuffer only",
     "ssl.allowReverseDnsLookup": "a certificate must contain the client's address; DNS is not used",
     "IPAuthenticationProvider.usexforwardedfor": "the client's address is taken from its connection",
     "admin.restore.enabled": "the restore command is not supported; stop the server and replace its files",
     "connectToLearnerMasterLimit": "a member tries to reach its leader eight times, and then votes again",
     "electionPortBindRetry": "the server exits with code 6 if it cannot listen on its election port",
-    "fips-mode": "TLS uses the system's OpenSSL, and SASL still offers DIGEST-MD5",
     "forceSnapshotSync": "a member gets a snapshot only if it is too far behind; see commitLogCount",
     "leader.maxConcurrentDiffSyncs": "any number of learners may synchronise concurrently",
     "leader.maxConcurrentSnapSyncs": "any number of learners may synchronise concurrently",
     "localSessionsEnabled": "every session is global, and may create ephemeral znodes",
     "multiAddress.enabled": "only the first address of a member is used",
     "observerMasterPort": "observers connect to the leader, and this port is not opened",
-    "oraclePath": "a quorum is always a majority, so an ensemble of two stops when one member fails",
     "quorumCnxnTimeoutMs": "cnxTimeout and syncLimit limit the wait for another member",
 }
 """Ignored keys that cause a warning if they are enabled, each with a description of what this server does instead."""
@@ -121,6 +125,8 @@ portUnification sslQuorumReloadCertFiles quorum.auth.enableSasl quorum.auth.serv
 quorum.auth.learnerRequireSasl multiAddress.enabled multiAddress.reachabilityCheckEnabled readonlymode.enabled
 """
 
+_OFF = ("false", "no", "0", "-1", "")
+
 # Headings in the administrator's guide that differ from the real property names.
 _GUIDE_NAMES = {
     "connectionMaxTokens": "connection_throttle_tokens",
@@ -142,24 +148,30 @@ _GUIDE_NAMES = {
     "maxTimeToWaitForEpoch": "leader.maxTimeToWaitForEpoch",
 }
 
-_PREFIXES = ("group.", "weight.", "jvm.", "quorum.auth.", "metricsProvider.ssl.")
+_PREFIXES = ("group.", "weight.", "jvm.", "metricsProvider.ssl.")
 # Properties for the JVM and its libraries.
 _JVM = ("java.", "javax.", "jdk.", "sun.", "com.sun.", "logback.", "log4j", "org.", "io.netty.", "user.", "file.")
 
 
 def check_ignored(reader: ConfigReader, settings: Mapping[str, str]) -> None:
-    """Raise `ConfigError` if an ignored key has a value that would prevent ZooKeeper from starting."""
+    """Raise `ConfigError` if an ignored key has a value that would prevent ZooKeeper from starting, or is missed."""
     for key in filter(settings.__contains__, _INTEGERS.split()):
         reader.integer(key, 0)
     for key in filter(settings.__contains__, _FLAGS.split()):
         reader.flag(key, False)
+    for key, instead in REFUSED.items():
+        if settings.get(key, "").lower() not in _OFF:
+            raise ConfigError(f"{key}={settings[key]} is not supported: {instead}. Remove the line.")
+    if reader.flag("localSessionsEnabled", False) and not reader.flag("localSessionsUpgradingEnabled", False):
+        raise ConfigError(
+            "localSessionsEnabled needs localSessionsUpgradingEnabled=true: every session is global here."
+        )
 
 
 def explanations(settings: Mapping[str, str]) -> Iterator[str]:
     """Yield a warning for each ignored setting that the user probably expects to have an effect."""
     for key, value in settings.items():
-        is_off = value.lower() in ("false", "no", "0", "-1", "")
-        if instead := (EXPLAINED_IF_OFF if is_off else EXPLAINED).get(key):
+        if instead := (EXPLAINED_IF_OFF if value.lower() in _OFF else EXPLAINED).get(key):
             yield f"{key}={value} has no effect here: {instead}"
 
 
@@ -177,14 +189,16 @@ def has_no_effect(key: str) -> bool:
     """Return True if ZooKeeper supports `key` (given without the "zookeeper." prefix) and this server ignores it."""
     if key.startswith(QUORUM):  # a mistyped key must be reported as unknown
         return is_known(key.replace(QUORUM, "ssl.", 1))
-    return key in IGNORED or key in EXPLAINED or key in EXPLAINED_IF_OFF or key.startswith((*_PREFIXES, *_JVM))
+    return any(key in keys for keys in (IGNORED, REFUSED, EXPLAINED, EXPLAINED_IF_OFF)) or key.startswith(
+        (*_PREFIXES, *_JVM)
+    )
 
 
 def nearest(key: str, read: Iterable[str]) -> str | None:
     """Return the known key that is most similar to `key`, or None. `read` lists the keys that this server reads."""
     if key in _GUIDE_NAMES:
         return _GUIDE_NAMES[key]
-    by_lower = {each.lower(): each for each in (*read, *tls.KEYS, *authentication.KEYS, *IGNORED, *EXPLAINED)}
+    by_lower = {each.lower(): each for each in (*read, *tls.KEYS, *authentication.KEYS, *IGNORED, *REFUSED, *EXPLAINED)}
     if key.lower() in by_lower:
         return by_lower[key.lower()]
     if behind_a_prefix := [name for name in by_lower if name.endswith("." + key.lower())]:

@@ -25,7 +25,6 @@ from coordination.server.admin_config import user_name
 from coordination.server.client_listeners import (
     PortTakenError,
     listen_on_each,
-    load_certificates,
     open_listeners,
     report_reach,
 )
@@ -35,20 +34,19 @@ from coordination.server.config_diagnostics import KEYS_NAMED_MAX, Diagnostics
 from coordination.server.ensemble_member import EnsembleMember
 from coordination.server.four_letter_words import FourLetterWords
 from coordination.server.group_commit import LogWriter
-from coordination.server.member_ports import listen_host, open_member_listeners
+from coordination.server.member_ports import open_member_listeners
 from coordination.server.server_config import Config
 from coordination.server.server_log import ServerLog
 from coordination.server.server_loop import ServerLoop, Standalone
 from coordination.server.server_stats import ServerStats, StorageStats
 from coordination.server.snapshots_and_recovery import (
     Snapshotter,
-    check_directories,
     collector_off,
     open_store,
     recover,
     tune_collector,
 )
-from coordination.server.tls_socket import load_member_certificates
+from coordination.server.start_checks import check_start, ports_of
 from coordination.storage import DataDamagedError, LogWriteError, MemoryLog, StorageError, TxnSnapLog
 from coordination.zab.learner_handler import CommittedLog
 from coordination.zab.membership import Address
@@ -61,6 +59,7 @@ def run(config: Config, server_log: ServerLog, *, ready_fd: int | None = None) -
     """Serve until SIGTERM or SIGINT, and return an exit code. Must run in the main thread, to receive signals."""
     assert __debug__, "invariants are asserts: do not run the server with -O"
     try:
+        check_start(config)
         with ExitStack() as ports:
             listeners = open_listeners(config, server_log, ports)
             member_listeners = open_member_listeners(config, ports)
@@ -88,23 +87,13 @@ def run(config: Config, server_log: ServerLog, *, ready_fd: int | None = None) -
 def open_admin_ports(config: Config, ports: ExitStack) -> list[tuple[str, socket.socket]]:
     """Open the listening sockets of the admin server ("admin") and /metrics ("metrics"), if they are enabled.
 
-    Raises `ConfigError` if the HTTP libraries are not installed, and `PortTakenError` if a port cannot be bound.
+    Raises `PortTakenError` if a port cannot be bound.
     """
     enabled: list[tuple[str, Sequence[str], int]] = []
     if config.admin is not None:
         enabled.append(("admin", [config.admin.host], config.admin.port))
     if config.metrics is not None:
         enabled.append(("metrics", config.metrics.hosts, config.metrics.port))
-    if not enabled:
-        return []
-    try:
-        import coordination.server.admin_server  # noqa: F401 - imported lazily, because it slows down startup
-    except ImportError as error:
-        raise ConfigError(
-            f"the admin server and /metrics need the extra `admin`, and {error.name} is not installed. "
-            "Run: pip install starlette 'hypercorn[trio]' prometheus-client (the packages of brokerdemo[admin]), "
-            "or leave admin.enableServer and metricsProvider.className out."
-        ) from None
     return [(name, sock) for name, hosts, port in enabled for sock in listen_on_each(hosts, port, ports)]
 
 
@@ -268,15 +257,16 @@ async def _end_at_signal(scope: trio.CancelScope, task_status: trio.TaskStatus[N
 def check(config: Config) -> Iterator[str]:
     """Yield the report of `coordination serve --check zoo.cfg`: the addresses, the settings and any warnings.
 
-    This loads the certificates, but opens no port and writes no file. Raises `ConfigError` if the server would reject
-    its settings.
+    Raises `ConfigError` if the checks that precede a start fail.
     """
-    check_directories(config)
-    load_certificates(config, ServerLog("off"))
-    if config.ensemble is not None and config.ensemble.tls is not None:
-        load_member_certificates(config.ensemble.tls.certificates, ServerLog("off"))
+    try:
+        check_start(config)
+    except (PortTakenError, StorageError) as error:
+        raise ConfigError(str(error)) from None
     yield "addresses:"
-    yield from (f"  {line}" for line in _addresses(config))
+    yield from (f"  {port.purpose}: {_address(port.host, port.number)}" for port in ports_of(config))
+    if config.port is not None and config.host_is_default and all(map(is_loopback, config.hosts)):
+        yield f"  (clientPortAddress={ALL_ADDRESSES} lets other machines connect)"
     diagnostics = config.diagnostics
     yield "settings in effect, with their defaults:"
     yield from (f"  {key}={value}" for key, value in sorted(diagnostics.effective.items()))
@@ -291,24 +281,6 @@ def check(config: Config) -> Iterator[str]:
     if diagnostics.warnings:
         yield "warnings:"
         yield from (f"  {warning}" for warning in _first(diagnostics.warnings))
-
-
-def _addresses(config: Config) -> Iterator[str]:
-    if config.port is not None:
-        kind = "clients, with or without TLS" if config.port_unification else "clients"
-        yield from (f"{kind}: {_address(host, config.port)}" for host in config.hosts)
-        if config.host_is_default and all(map(is_loopback, config.hosts)):
-            yield f"  (clientPortAddress={ALL_ADDRESSES} lets other machines connect)"
-    if config.secure_port is not None:
-        yield from (f"clients with TLS: {_address(host, config.secure_port)}" for host in config.secure_hosts)
-    if config.ensemble is not None:
-        own = config.ensemble.configuration.members[config.ensemble.my_id]
-        for name, address in (("quorum port", own.quorum_address), ("election port", own.election_address)):
-            yield f"other members, {name}: {_address(listen_host(config.ensemble, address), address.port)}"
-    if config.admin is not None:
-        yield f"admin server: {_address(config.admin.host, config.admin.port)}"
-    if config.metrics is not None:
-        yield from (f"/metrics: {_address(host, config.metrics.port)}" for host in config.metrics.hosts)
 
 
 def _address(host: str, port: int) -> str:

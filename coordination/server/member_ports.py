@@ -282,11 +282,15 @@ def open_member_listeners(config: Config, ports: ExitStack) -> list[socket.socke
     if ensemble is None:
         return []
     own = ensemble.configuration.members[ensemble.my_id]
-    hint = f"It is the address of server.{own.id}: check that line, and that no other member has {own.id} in myid."
     return [
-        ports.enter_context(listen(listen_host(ensemble, address), address.port, hint=hint))
+        ports.enter_context(listen(listen_host(ensemble, address), address.port, hint=address_hint(own.id)))
         for address in (own.quorum_address, own.election_address)
     ]
+
+
+def address_hint(my_id: int) -> str:
+    """Return the advice for a member that cannot bind its quorum port or its election port."""
+    return f"It is the address of server.{my_id}: check that line, and that no other member has {my_id} in myid."
 
 
 def listen_host(ensemble: EnsembleSettings, own: Address) -> str:

@@ -2,8 +2,8 @@
 
 * Command line options override zoo.cfg, which overrides the properties, as in ZooKeeper. The zoo.cfg key `x.y` is
   equivalent to the property `zookeeper.x.y`, whose prefix is optional here.
-* Settings that would be unsafe to ignore are rejected, such as SASL between members or HTTPS for the admin server.
-  Unknown keys are only logged.
+* A setting whose effect would be missed is rejected, such as SASL between members, or a misspelled key. Other unknown
+  keys are only logged.
 * The admin server and /metrics are disabled by default. The admin server listens on loopback unless an address is
   given.
 * Without an address, clients and /metrics are served on loopback, and by a member also on the address in its server.N
@@ -48,6 +48,16 @@ from coordination.zab.membership import Address, Configuration
 
 ALL_WORDS = frozenset(word.decode() for word in WORDS)
 LOOPBACK = "127.0.0.1"
+_KEY_OF_OPTION = {
+    "host": "clientPortAddress",
+    "port": "clientPort",
+    "data": "dataDir",
+    "words": "4lw.commands.whitelist",
+    "tick_time_ms": "tickTime",
+    "min_session_timeout_ms": "minSessionTimeout",
+    "max_session_timeout_ms": "maxSessionTimeout",
+    "log_level": "log.threshold",
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -127,6 +137,8 @@ def build(
     named = {key.removeprefix("zookeeper."): value for key, value in properties.items()}
     merged = {**named, **zoo_cfg, **(dynamic or {})}
     merged |= {key: value for key, value in named.items() if key.startswith(PROPERTY_WINS)}
+    has_port = "clientPort" in merged
+    _apply_options(merged, options)
     reader = ConfigReader(merged)
     reader.has("dynamicConfigFile")
     members = read_ensemble_lines(
@@ -136,7 +148,7 @@ def build(
         multi_address=named.get("multiAddress.enabled", "").lower() == "true",  # ZooKeeper reads the property only
         standalone=reader.flag("standaloneEnabled", True),
     )
-    _remove_member_line(merged, members.client_address)
+    _remove_member_line(merged, None if has_port else members.client_address)
     default_hosts = _default_hosts(members.configuration, members.my_id)
     config = Config(
         ssl={key: value for key, value in merged.items() if key.startswith("ssl.")},
@@ -146,9 +158,10 @@ def build(
         metrics=metrics_settings(reader, default_hosts),
         places=dict(places or {}),
     )
-    config = _with_clients(config, reader, options, default_hosts)
+    config = _with_clients(config, reader, default_hosts)
     own_host = "" if members.client_address is None else members.client_address.host
-    if own_host and (config.host_is_default or config.hosts[0] in (ALL_ADDRESSES, ALL_ADDRESSES_IPV6)):
+    is_unspecific = config.host_is_default or config.hosts[0] in (ALL_ADDRESSES, ALL_ADDRESSES_IPV6)
+    if own_host and is_unspecific and options.get("host") is None:
         if own_host == ALL_ADDRESSES and _uses_ipv6(members.configuration):
             own_host = ALL_ADDRESSES_IPV6  # Java's 0.0.0.0 includes IPv6
         reader.effective["clientPortAddress"] = own_host
@@ -156,11 +169,10 @@ def build(
     config = _with_files(config, reader)
     # ZooKeeper's default is 3000. Without a zoo.cfg, the value of ZooKeeper's sample file is used.
     tick_ms = reader.integer("tickTime", 3000 if zoo_cfg else 2000, at_least=1)
-    tick_ms = options.get("tick_time_ms") or tick_ms
     auth = _auth_settings(
         reader, {**properties, **{f"zookeeper.{key}": value for key, value in merged.items()}}, jaas_text
     )
-    config = replace(config, pipeline=_pipeline_settings(config, reader, options, tick_ms, auth))
+    config = replace(config, pipeline=_pipeline_settings(config, reader, tick_ms, auth))
     if members.configuration is not None:
         ensemble = ensemble_settings(members.my_id, members.configuration, tick_ms, reader, merged)
         leader_serves = reader.flag("leaderServes", True)
@@ -172,8 +184,26 @@ def build(
         "maxSessionTimeout": str(config.pipeline.max_session_timeout_ms),
     }
     # This comes last, because a key that has not been read by now counts as unknown.
-    diagnostics = diagnose(reader, merged, zoo_cfg, properties, config.ensemble, port_option=options.get("port"))
-    return _with_options(replace(config, diagnostics=diagnostics), options)
+    config = replace(config, diagnostics=diagnose(reader, merged, zoo_cfg, properties, config.ensemble))
+    if config.data_dir is None and config.ensemble is not None:
+        raise ConfigError("a member of an ensemble needs a data directory: acknowledged writes must be durable.")
+    if config.data_dir is None and not options.get("in_memory"):
+        raise ConfigError("no data directory. Give --data DIR (or dataDir in zoo.cfg), or --in-memory to keep nothing.")
+    return config
+
+
+def _apply_options(merged: dict[str, str], options: Mapping[str, Any]) -> None:
+    """Replace the keys in `merged` that the command line overrides."""
+    given = {key: str(options[name]) for name, key in _KEY_OF_OPTION.items() if options.get(name) is not None}
+    if options.get("in_memory"):
+        given["dataDir"] = ""
+    if "dataDir" in given.keys() & merged.keys() and Path(given["dataDir"]) != Path(merged["dataDir"]):
+        merged.pop("dataLogDir", None)  # it holds the txns of the replaced directory
+    if options.get("log_file") is not None:
+        given["log.file"] = str(Path(options["log_file"]).absolute())
+    if "log.threshold" in given and "console.threshold" in merged:
+        given["console.threshold"] = given["log.threshold"]
+    merged |= given
 
 
 def _default_hosts(configuration: Configuration | None, my_id: int) -> tuple[str, ...]:
@@ -188,13 +218,12 @@ def _uses_ipv6(configuration: Configuration | None) -> bool:
     return configuration is not None and any(":" in each.quorum_address.host for each in configuration.members.values())
 
 
-def _with_clients(
-    config: Config, reader: ConfigReader, options: Mapping[str, Any], default_hosts: tuple[str, ...]
-) -> Config:
+def _with_clients(config: Config, reader: ConfigReader, default_hosts: tuple[str, ...]) -> Config:
     """Return `config` with the settings for client ports, connection limits and request throttling."""
     secure = reader.has("secureClientPort")
     only_secure = secure and not reader.has("clientPort")
-    whitelist, given_words = reader.text("4lw.commands.whitelist", ""), options.get("words")
+    if reader.has("secureClientPortAddress") and not secure:
+        raise ConfigError("secureClientPortAddress is set without secureClientPort. Set both, or neither.")
     read_only_mode = reader.flag("readonlymode.enabled", False)
     requests_max = reader.integer("request_throttle_max_requests", 0, at_least=0) or JAVA_INT_MAX
     hosts = listen_hosts(reader, "clientPortAddress", default_hosts)
@@ -217,7 +246,7 @@ def _with_clients(
         ),
         # In ZooKeeper these two keys limit consecutive queues. Here both pause reading from clients.
         outstanding_max=min(reader.integer("globalOutstandingLimit", 10_000, at_least=1), requests_max),
-        words=_words(whitelist if given_words is None else given_words, read_only_mode=read_only_mode),
+        words=_words(reader.text("4lw.commands.whitelist", ""), read_only_mode=read_only_mode),
     )
 
 
@@ -240,13 +269,11 @@ def _auth_settings(reader: ConfigReader, properties: Mapping[str, str], jaas_tex
         raise ConfigError(str(error)) from None
 
 
-def _pipeline_settings(
-    config: Config, reader: ConfigReader, options: Mapping[str, Any], tick_ms: int, auth: AuthSettings
-) -> Settings:
+def _pipeline_settings(config: Config, reader: ConfigReader, tick_ms: int, auth: AuthSettings) -> Settings:
     min_ms = reader.integer("minSessionTimeout", -1, at_least=-1)
     max_ms = reader.integer("maxSessionTimeout", -1, at_least=-1)
-    min_ms = options.get("min_session_timeout_ms") or (2 * tick_ms if min_ms == -1 else min_ms)
-    max_ms = options.get("max_session_timeout_ms") or (20 * tick_ms if max_ms == -1 else max_ms)
+    min_ms = 2 * tick_ms if min_ms == -1 else min_ms
+    max_ms = 20 * tick_ms if max_ms == -1 else max_ms
     if min_ms > max_ms:
         raise ConfigError(
             f"minSessionTimeout ({min_ms} ms) is above maxSessionTimeout ({max_ms} ms); swap or widen them."
@@ -278,37 +305,13 @@ def _pipeline_settings(
 
 
 def _remove_member_line(merged: dict[str, str], address: Address | None) -> None:
-    """Remove the `server.N` lines from `merged`. If clientPort is not set, take it from `address`."""
+    """Remove the `server.N` lines from `merged`. `address` has the defaults of the client address."""
     for key in [key for key in merged if key.startswith("server.")]:
         del merged[key]
-    if address is not None and "clientPort" not in merged:
-        merged["clientPort"] = str(address.port)
+    if address is not None:
+        merged.setdefault("clientPort", str(address.port))
         if address.host:
             merged.setdefault("clientPortAddress", address.host)
-
-
-def _with_options(config: Config, options: Mapping[str, Any]) -> Config:
-    overrides: dict[str, Any] = {}
-    if options.get("port") is not None:
-        overrides["port"] = options["port"]
-    if options.get("host") is not None:
-        overrides["hosts"] = (options["host"].removeprefix("[").removesuffix("]"),)
-        overrides["host_is_default"] = False
-    if options.get("data") is not None:
-        overrides["data_dir"] = Path(options["data"])
-        overrides["data_log_dir"] = None
-    if options.get("in_memory"):
-        overrides["data_dir"] = overrides["data_log_dir"] = None
-    if options.get("log_file") is not None:
-        overrides["log"] = replace(config.log, file=Path(options["log_file"]))
-    config = replace(config, **overrides)
-    if config.data_dir is None and config.ensemble is not None:
-        raise ConfigError("a member of an ensemble needs a data directory: acknowledged writes must be durable.")
-    if config.data_dir is None and not options.get("in_memory"):
-        for key in (key for key, near in config.diagnostics.did_you_mean.items() if near == "dataDir"):
-            raise ConfigError(f"{key} is unknown, so there is no data directory. Did you mean dataDir?")
-        raise ConfigError("no data directory. Give --data DIR (or dataDir in zoo.cfg), or --in-memory to keep nothing.")
-    return config
 
 
 def _words(text: str, *, read_only_mode: bool) -> frozenset[str]:

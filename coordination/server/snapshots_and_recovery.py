@@ -17,7 +17,6 @@ import trio
 
 from coordination.errors import RemoteProtocolError
 from coordination.processors.pipeline import Pipeline
-from coordination.properties import ConfigError
 from coordination.server.group_commit import LogWriter
 from coordination.server.server_config import Config
 from coordination.server.server_log import ServerLog
@@ -33,28 +32,16 @@ from coordination.storage.snapshot import (
     encode_nodes,
     snapshot_files,
 )
-from coordination.storage.txn_log import VERSION_DIRECTORY
 from coordination.storage.txn_snap_log import ACCEPTED_EPOCH, CURRENT_EPOCH, read_epoch, write_epoch
 from coordination.zab.packets import SIGNATURE
-
-
-def check_directories(config: Config) -> None:
-    """Raise `ConfigError` if a data directory is missing, and the server may not create it."""
-    for directory in filter(None, (config.data_dir, config.data_log_dir)):
-        if not config.storage.directory_autocreate and not (directory / VERSION_DIRECTORY).is_dir():
-            raise ConfigError(
-                f"datadir.autocreate=false and there is no {directory / VERSION_DIRECTORY}. "
-                "Create it, mount the right file system, or remove the line."
-            )
 
 
 def open_store(config: Config) -> TxnSnapLog:
     """Open the txn log and snapshots in `config.data_dir`, which must be set.
 
-    Raises `StorageError` or `ConfigError`.
+    Raises `StorageError`.
     """
     assert config.data_dir is not None
-    check_directories(config)
     return TxnSnapLog.open(
         config.data_dir,
         config.data_log_dir,

@@ -148,9 +148,7 @@ class TxnSnapLog:
                     # Also if it existed: a killed server may have left names that are not durable yet.
                     sync_directory(directory / VERSION_DIRECTORY)
                     sync_directory(directory)
-                if log_dir.absolute() != data_dir.absolute():
-                    _check_kinds(snap_directory, log_dir / VERSION_DIRECTORY)
-                _check_zxids(snap_directory, log_dir / VERSION_DIRECTORY)
+                check_file_names(data_dir, log_dir)
                 remove_temporaries(snap_directory)
             except OSError as error:
                 raise StorageError(
@@ -256,9 +254,13 @@ class TxnSnapLog:
         self._locks.close()
 
 
-def _check_zxids(snap_directory: Path, log_directory: Path) -> None:
-    """Reject files whose names hold a zxid above 2^63 - 1: clients would read it as a negative number."""
-    files = snapshot_files(snap_directory) + (log_files(log_directory) if log_directory.is_dir() else [])
+def check_file_names(data_dir: Path, log_dir: Path) -> None:
+    """Raise `StorageError` for a file in the wrong directory, or with a zxid that clients would read as negative."""
+    snap_directory, log_directory = data_dir / VERSION_DIRECTORY, log_dir / VERSION_DIRECTORY
+    if log_dir.absolute() != data_dir.absolute():
+        _check_kinds(snap_directory, log_directory)
+    files = snapshot_files(snap_directory) if snap_directory.is_dir() else []
+    files += log_files(log_directory) if log_directory.is_dir() else []
     for zxid, path in files:
         if zxid >= 1 << 63:
             raise StorageError(

@@ -99,8 +99,6 @@ def test_the_value_of_an_unknown_key_is_never_shown() -> None:
 
 
 def test_a_trailing_comment_is_reported() -> None:
-    said = "dataDir=/x # data: what follows the # belongs to the value. A comment needs a line of its own"
-    assert configure({"dataDir": "/x # data"}).diagnostics.warnings == (said,)
     with pytest.raises(ConfigError, match="A comment needs a line of its own"):
         configure({"dataDir": "/x", "tickTime": "2000 # ms"})
 
@@ -108,10 +106,9 @@ def test_a_trailing_comment_is_reported() -> None:
 @pytest.mark.parametrize(
     ("zoo_cfg", "said"),
     [
-        ({"dataDir": "~/zookeeper"}, "is taken as it is written"),
+        ({"db.autocreate": "false"}, "an empty data directory is a new database"),
         ({"requireClientAuthScheme": "sasl"}, "sessionRequireClientSASLAuth"),
         ({key: value for key, value in REMOTE.items() if key != "clientPort"}, "clientPort is not set"),
-        ({**REMOTE, "ssl.quorum.keyStore.location": "/members.pem"}, "without TLS"),
     ],
 )
 def test_a_misleading_line_causes_a_warning(zoo_cfg: dict[str, str], said: str) -> None:
@@ -128,13 +125,13 @@ def test_check_rejects_a_missing_data_directory_that_may_not_be_created(tmp_path
 
 def test_check_says_what_a_server_would_do(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     file, data = tmp_path / "zoo.cfg", tmp_path / "data"
-    file.write_text(f"dataDir={data}\nclientPort=2181\ntickTime=2000\nsnapCuont=5\nmaxBatchSize=4\n")
+    file.write_text(f"dataDir={data}\nclientPort=2181\ntickTime=2000\nflushDealy=5\nmaxBatchSize=4\n")
     assert main(["serve", "--check", str(file)]) == 0
     said = capsys.readouterr().out.splitlines()
     for line in (
         "clients: 127.0.0.1:2181 (only this machine)",
         "minSessionTimeout=4000",
-        "snapCuont (did you mean snapCount?)",
+        "flushDealy (did you mean flushDelay?)",
         "maxBatchSize",
     ):
         assert f"  {line}" in said

@@ -174,15 +174,9 @@ def test_log_settings_have_logbacks_names() -> None:
 
 
 def test_an_unknown_key_is_logged_once_with_a_similar_one() -> None:
-    config = build(
-        {"clientport": "1", "noSuchKeyAtAll": "1", "initlimit": "5"}, {"zookeeper.snapcount": "9"}, IN_MEMORY
-    )
-    assert config.diagnostics.unknown_keys == ("clientport", "initlimit", "noSuchKeyAtAll", "snapcount")
-    assert config.diagnostics.did_you_mean == {
-        "clientport": "clientPort",
-        "initlimit": "initLimit",
-        "snapcount": "snapCount",
-    }
+    config = build({"noSuchKeyAtAll": "1", "initlimit": "5"}, {"zookeeper.flushdelay": "9"}, IN_MEMORY)
+    assert config.diagnostics.unknown_keys == ("flushdelay", "initlimit", "noSuchKeyAtAll")
+    assert config.diagnostics.did_you_mean == {"flushdelay": "flushDelay", "initlimit": "initLimit"}
 
 
 def test_a_missing_feature_is_a_warning() -> None:
@@ -196,8 +190,8 @@ SETTINGS = Path(__file__).with_name("zookeeper_settings.txt").read_text().split(
 def is_unknown(key: str, value: str) -> bool:
     try:
         return bool(build({}, {key: value}, IN_MEMORY).diagnostics.unknown_keys)
-    except ConfigError:
-        return False
+    except ConfigError as error:
+        return "is unknown" in str(error)
 
 
 def test_no_setting_of_zookeeper_3_9_is_unknown() -> None:
@@ -212,13 +206,6 @@ def test_keys_without_effect_are_listed() -> None:
     assert config.diagnostics.unknown_keys == ()
 
 
-def test_choosing_tls_1_3_suites_is_a_warning() -> None:
-    chosen = {"ssl.ciphersuites": "TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384"}
-    assert ["which is disabled" in each for each in build(chosen, {}, IN_MEMORY).diagnostics.warnings] == [True]
-    chosen["ssl.enabledProtocols"] = "TLSv1.2,TLSv1.3"
-    assert ["remain enabled" in each for each in build(chosen, {}, IN_MEMORY).diagnostics.warnings] == [True]
-
-
 @pytest.mark.parametrize(
     ("written", "meant"),
     [
@@ -230,8 +217,9 @@ def test_choosing_tls_1_3_suites_is_a_warning() -> None:
         ("purgeInterval", "autopurge.purgeInterval"),
     ],
 )
-def test_names_of_the_guide_and_mistyped_keys_get_a_hint(written: str, meant: str) -> None:
-    assert build({written: "1"}, {}, IN_MEMORY).diagnostics.did_you_mean == {written: meant}
+def test_names_of_the_guide_and_mistyped_keys_are_refused_with_a_hint(written: str, meant: str) -> None:
+    with pytest.raises(ConfigError, match=f"{written} is unknown. Did you mean {meant}"):
+        build({written: "1"}, {}, IN_MEMORY)
 
 
 def test_lines_of_keys_are_counted_as_an_editor_counts_them() -> None:

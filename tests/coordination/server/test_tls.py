@@ -63,6 +63,7 @@ def test_valid_settings(stores: Path, values: dict[str, str]) -> None:
         ({"enabledProtocols": "TLSv1.1,TLSv1.2"}, "TLSv1.1"),
         ({"ciphersuites": "TLS_RSA_WITH_NONSENSE"}, "ssl.ciphersuites"),
         ({"ciphersuites": "TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384,NONE"}, "NONE is not supported"),
+        ({"ciphersuites": "TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384"}, "has no suite of TLSv1.3"),
         ({"clientHostnameVerification": "yes"}, "neither true nor false"),
         ({"crl": "yes"}, "neither true nor false"),
         ({"crl": "true"}, "ssl.crl=true"),
@@ -76,6 +77,13 @@ def test_invalid_settings_are_rejected_by_name(stores: Path, values: dict[str, s
     assert said in str(refused.value)
     assert "sesame" not in str(refused.value)
     assert "wrong" not in str(refused.value).replace("wrong.", "")
+
+
+def test_only_the_chosen_suites_are_offered(stores: Path) -> None:
+    chosen = {"enabledProtocols": "TLSv1.2,TLSv1.3", "ciphersuites": "TLS_AES_128_GCM_SHA256"}
+    context = server_context(tls_settings(stores, **chosen))
+    offered = [suite["name"] for suite in context.get_ciphers() if suite["protocol"] == "TLSv1.3"]
+    assert (offered, context.minimum_version) == (["TLS_AES_128_GCM_SHA256"], ssl.TLSVersion.TLSv1_3)
 
 
 def test_the_repr_of_settings_has_no_password(stores: Path) -> None:
