@@ -13,7 +13,7 @@ import os
 import re
 import sys
 from argparse import Namespace
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from importlib import import_module
 from itertools import chain
 from typing import Any, NoReturn, TextIO
@@ -116,6 +116,13 @@ class Parser(argparse.ArgumentParser):
         parsed.command = words[1:] if words[:1] == ["--"] else words
         return parsed
 
+    def check_actions(self, parsed: Namespace, actions: Mapping[str, Collection[str]]) -> None:
+        """Refuse an option that the chosen action would not use. `actions` has the actions of each such option."""
+        for name, users in actions.items():
+            option = self._option_string_actions[name]
+            if parsed.action not in users and getattr(parsed, option.dest) != option.default:
+                self.error(f"{name} applies only to {' and '.join(users)}, not to {parsed.action}")
+
     def error(self, message: str) -> NoReturn:
         raise SystemExit(fail(message, f"{self.prog} --help", as_json=self._as_json))
 
@@ -164,7 +171,9 @@ def tls_context(options: Namespace) -> ssl.SSLContext | None:
 
     Raises `TextFileError` if a certificate or key file is invalid.
     """
-    if not (options.tls or options.tls_ca or options.tls_cert):
+    if options.tls_key and not options.tls_cert:
+        raise TextFileError(options.tls_key, "--tls-key needs the certificate of this key in --tls-cert")
+    if not (options.tls or options.tls_ca or options.tls_cert or options.tls_no_hostname):
         return None
     files = filter(None, (options.tls_ca, options.tls_cert, options.tls_key))
     pem = {name: without_bom(read_bytes(name)).decode("ascii", "ignore") for name in files}  # ssl's errors name no file
@@ -203,7 +212,10 @@ def context_of_file(path: str) -> ssl.SSLContext | None:
     """
     properties = parse_properties(read_settings(path))
     values = {key.removeprefix("zookeeper."): value for key, value in properties.items()}
-    if values.get("client.secure", "false").lower() != "true":
+    secure = values.get("client.secure", "" if values.keys() & tls.KEYS else "false").lower()
+    if secure not in ("true", "false"):
+        raise ValueError(f"{path}: set zookeeper.client.secure to true for TLS, or to false")
+    if secure == "false":
         return None
     try:
         settings = tls.settings_from(values)

@@ -75,6 +75,8 @@ def run(argv: list[str]) -> int:
     option("-n", "--dry-run", action="store_true", help="show what would be removed without changing anything")
     option("-y", "--yes", action="store_true", help="do not ask for confirmation")
     options = parser.parse_intermixed_args(argv)
+    parser.check_actions(options, dict.fromkeys(("--zxid", "--path", "--session"), ("dump",)))
+    parser.check_actions(options, dict.fromkeys(("--after", "--log-dir"), ("truncate",)))
     return run_on_files(_ACTIONS[options.action], options, "coordination log --help")
 
 

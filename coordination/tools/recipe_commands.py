@@ -108,7 +108,7 @@ def run(options: argparse.Namespace, work: Callable[[coordination.Client], Await
                     connect_timeout_ms=timeout_ms,
                     auth=options.auth,
                     tls=tls,
-                    sasl=(user, password) if user else None,
+                    sasl=(user, password) if options.sasl else None,
                 ) as zk,
             ):
                 return await work(zk)
@@ -269,6 +269,9 @@ def party(argv: list[str]) -> int:
     options = parser.parse_in_any_order(argv, command_follows=has_path)
     command = options.command
 
+    if command and options.watch:
+        parser.error("--watch lists the members, and takes no command")
+
     def show(members: list[bytes]) -> None:
         names = [member.decode(errors="backslashreplace") for member in members]
         if names or options.watch or options.json:
@@ -327,6 +330,7 @@ def queue(argv: list[str]) -> int:
     parser.add_argument("path", metavar="PATH", help="znode of the queue")
     parser.add_argument("items", nargs="*", metavar="ITEM", help="items to add with 'put'")
     options = parser.parse_in_any_order(argv)
+    parser.check_actions(options, {"--timeout": ("take",)})
     if bool(options.items) != (options.action == "put"):
         parser.error("put needs items" if options.action == "put" else f"{options.action} takes no items")
 

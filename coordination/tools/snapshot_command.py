@@ -60,6 +60,7 @@ def run(argv: list[str]) -> int:
     option("-d", "--data", action="store_true", help="include znode data in the dump, in base64")
     option("--digests", action="store_true", help="show the password hashes in digest ACLs instead of masking them")
     options = parser.parse_intermixed_args(argv)
+    parser.check_actions(options, {"--path": ("dump", "diff")})
     wanted = 2 if options.action in ("diff", "convert") else 1 if options.action == "dump" else None
     if wanted is not None and len(options.places) != wanted:
         files = "one file" if wanted == 1 else "two files"

@@ -53,6 +53,8 @@ _KNOWN = {
     "ssl.keystore.location",
     "ssl.keystore.password",
 }
+_CREDENTIALS = {name for name in _KNOWN if name.endswith((".config", ".username", ".location", ".pem", ".key"))}
+"""Settings that show that a file is meant for a secure port."""
 _WITHOUT_EFFECT = {
     "ssl.keymanager.algorithm",
     "ssl.protocol",
@@ -89,6 +91,8 @@ class Login:
             known = name in _KNOWN or name in _WITHOUT_EFFECT
             if name.startswith(("ssl.", "sasl.")) and not known and not name.startswith(_OF_OTHER_MECHANISMS):
                 raise ValueError(f"{name} is not supported; the supported settings are {', '.join(sorted(_KNOWN))}")
+        if "security.protocol" not in settings and (secure := sorted(settings.keys() & _CREDENTIALS)):
+            raise ValueError(f"{secure[0]} needs security.protocol; set it to one of {', '.join(PROTOCOLS)}")
         context = context_of(settings) if protocol.endswith("SSL") else None
         if not protocol.startswith("SASL"):
             return cls(context)
@@ -188,10 +192,8 @@ def _load_trust(context: ssl.SSLContext, settings: Settings) -> None:
 def _load_key(context: ssl.SSLContext, settings: Settings) -> None:
     """Load the client's certificate and private key, if they are configured."""
     password = settings.get("ssl.key.password") or settings.get("ssl.keystore.password", "")
-    if place := settings.get("ssl.certificate.location"):
-        key, pem = "ssl.certificate.location", read_text(place, errors="ignore")
-        if own := settings.get("ssl.key.location"):
-            pem += "\n" + read_text(own, errors="ignore")
+    if places := [place for name in ("ssl.certificate.location", "ssl.key.location") if (place := settings.get(name))]:
+        key, pem = "ssl.certificate.location", "\n".join(read_text(place, errors="ignore") for place in places)
     elif pem := settings.get("ssl.keystore.certificate.chain", "") + settings.get("ssl.keystore.key", ""):
         key = "ssl.keystore.key"
     elif pem := settings.get("ssl.certificate.pem", "") + settings.get("ssl.key.pem", ""):

@@ -20,6 +20,7 @@ It differs from zkCli.sh on purpose in these details:
 
 * An error is followed by a hint on stderr, and has an exit code of its own. zkCli.sh returns 1 for most errors, and 0
   for some, such as a failed `deleteall`.
+* Surplus arguments and invalid parts of an ACL are errors. zkCli.sh runs the command without them.
 * `addWatch` without `-m` is always recursive. zkCli.sh reuses the mode of the previous `addWatch`.
 * `setAcl -R` prints an error for each znode whose ACL it may not change, and then exits with 4.
 * `history` masks credentials, and works without a connection.

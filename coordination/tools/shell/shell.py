@@ -153,6 +153,9 @@ class Shell:
             raise VerbError(str(error), hint=f"{verb.name} {verb.usage}") from error
         if len(parsed.args) < verb.arguments_min:
             raise VerbError(verb.usage_text())
+        if len(parsed.args) > verb.arguments_min + verb.optional_arguments:
+            # zkCli drops them, so that `delete /a 5` deletes any version, and `set /a two words` stores one word.
+            raise VerbError(f"{verb.name} has too many arguments", hint=f"{verb.name} {verb.usage}")
         verb.run(Call(verb, parsed, client, self.out, self._stay, Hints(client, self.settings.program)))
 
     def _hint(self, error: KeeperError, command: list[str]) -> str:

@@ -94,7 +94,9 @@ def run(argv: list[str]) -> int:
         session_ms = duration_ms(options.session_timeout, bare="ms")
         connect_s = duration_ms(options.connect_timeout) / 1000
         tls = tls_context(options)
-        if tls is None and options.client_configuration:
+        if options.client_configuration:
+            if tls is not None:
+                raise ValueError("-client-configuration and the --tls options exclude each other")
             tls = context_of_file(options.client_configuration)
     except (ValueError, OSError) as error:
         return fail(str(error), "coordination cli --help", as_json=as_json)

@@ -280,6 +280,7 @@ class Verb:
     option_lines: tuple[str, ...] = ()
     watch_as_word: str = ""
     """For verbs that accept the deprecated form `ls PATH watch`, the usage to recommend instead."""
+    optional_arguments: int = 0
 
     def usage_text(self) -> str:
         head = f"{self.name} {self.usage}"

@@ -146,7 +146,7 @@ def client_config(text: str) -> str:
 
 def _add_watch(call: Call) -> None:
     mode = call.words.options.get("m", "PERSISTENT_RECURSIVE").upper()
-    if mode not in _MODES or len(call.words.args) != 1:
+    if mode not in _MODES:
         raise call.usage_error()
     call.client.add_watch(call.path, _MODES[mode])
     call.out.put(path=call.path, mode=mode)
@@ -188,7 +188,7 @@ VERBS = (
     ),
     Verb("stat", "[-w] path", _stat, Options(("w",)), 1, watch_as_word="stat [-w] path"),
     Verb("getAcl", "[-s] path", _get_acl, Options(("s",)), 1),
-    Verb("getEphemerals", "path", _get_ephemerals),
+    Verb("getEphemerals", "path", _get_ephemerals, optional_arguments=1),
     Verb("getAllChildrenNumber", "path", _get_all_children_number, Options(), 1),
     Verb("sync", "path", _sync, Options(), 1),
     Verb("whoami", "", _who_am_i),
@@ -201,6 +201,6 @@ VERBS = (
         1,
     ),
     Verb("removewatches", "path [-c|-d|-a] [-l]", _remove_watches, Options(("c", "d", "p", "r", "a", "l")), 1),
-    Verb("addauth", "scheme auth", _add_auth, Options(), 1),
+    Verb("addauth", "scheme auth", _add_auth, Options(), 1, optional_arguments=1),
     Verb("watch", "[-R] [-n count] path # print events until interrupted", _watch, Options(("R",), ("n",)), 1),
 )

@@ -60,8 +60,8 @@ def _create(call: Call) -> None:
 
 def _acl(call: Call, text: str) -> tuple[Acl, ...]:
     acl, complaints = zkcli_texts.parse_acl(text)
-    for each in complaints:
-        call.out.note(each)
+    if complaints:
+        raise VerbError("\n".join(complaints))
     return acl
 
 
@@ -80,8 +80,6 @@ def _set(call: Call) -> None:
 
 
 def _delete(call: Call) -> None:
-    if len(call.words.args) > 1:
-        call.out.note("'delete path [version]' has been deprecated. Please use 'delete [-v version] path' instead.")
     call.client.delete(call.path, call.integer("v", opcodes.ANY_VERSION, "-v argument must be an int value"))
     call.out.put(path=call.path, deleted=1)
 
@@ -232,7 +230,14 @@ def _members_in(name: str) -> str:
 
 
 VERBS = (
-    Verb("create", "[-s] [-e] [-c] [-t ttl] path [data] [acl]", _create, Options(("e", "s", "c"), ("t",)), 1),
+    Verb(
+        "create",
+        "[-s] [-e] [-c] [-t ttl] path [data] [acl]",
+        _create,
+        Options(("e", "s", "c"), ("t",)),
+        1,
+        optional_arguments=2,
+    ),
     Verb(
         "set",
         "path data [-s] [-v version] [-b]",

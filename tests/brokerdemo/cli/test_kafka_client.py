@@ -240,3 +240,9 @@ def test_a_file_without_an_address_uses_the_local_cluster_and_says_so(
     said = capsys.readouterr().err
     assert 'using the local cluster "default" at 127.0.0.1:19092' in said
     assert ("has no setting that this command uses" in said) == ("security" not in text)
+
+
+@pytest.mark.parametrize("name", ["sasl.username", "ssl.ca.location"])
+def test_credentials_without_a_protocol_do_not_mean_plaintext(name: str) -> None:
+    with pytest.raises(ValueError, match=r"needs security\.protocol"):
+        Login.of({name: "shop"})
