@@ -25,6 +25,9 @@ from brokerdemo.common.errors import ClusterError, Code, cause
 from brokerdemo.common.suggestions import SELECTION, Selection, suggest
 
 _FLAGS = ("--no-color", "--ascii", "--quiet", "-q", redaction.OPTION)
+_WITH_OWN_CLUSTER = ("run", "certify", "explore")
+_SELECTING = {"up": {"--name"}, "down": {"--all"}, "scenario": {"--on"}}
+"""The options that select a command's cluster, apart from `--cluster` and `--bootstrap`."""
 
 MEANING: Mapping[Code, str] = {
     Code.OK: "success",
@@ -196,7 +199,19 @@ def globals_first(argv: list[str]) -> list[str]:
             front += ["--cluster", value]
         else:
             rest.append(word)
+    if "--cluster" in front:
+        _check_cluster_applies(rest)
     return front + rest
+
+
+def _check_cluster_applies(words: list[str]) -> None:
+    """Raise ClusterError if a command line that had `--cluster` would act on another cluster."""
+    command = command_of(words) or ""
+    if command in _WITH_OWN_CLUSTER:
+        raise ClusterError(Code.USAGE, f"`{command}` starts a cluster of its own", "", "leave out --cluster")
+    options = {word.partition("=")[0] for word in itertools.takewhile("--".__ne__, words)}
+    if others := options & {"--bootstrap", "-b", *_SELECTING.get(command, ())}:
+        raise ClusterError(Code.USAGE, f"--cluster and {min(others)} both select a cluster", "", "leave one out")
 
 
 def command_of(argv: list[str]) -> str | None:

@@ -72,7 +72,9 @@ def certify(
         list[str] | None,
         typer.Option("--expect", metavar="OUTPUT=INPUT", description="Require an output for each input. Repeatable."),
     ] = None,
-    brokers: Annotated[str, typer.Option("-n", "--brokers", metavar="N", description="Number of brokers.")] = "3",
+    brokers: Annotated[
+        str, typer.Option("-n", "--brokers", metavar="N", description="Number of brokers (default: 3).")
+    ] = "",
     within: Annotated[
         str, typer.Option("--within", metavar="DURATION", description="Time to resume after a fault (default: 60s).")
     ] = "",
@@ -93,7 +95,7 @@ def certify(
     """
     program_options.check_commands(command)
     if external := external_flags.parse():
-        flags = behaviour._asdict() | listeners._asdict()
+        flags = behaviour._asdict() | listeners._asdict() | {"brokers": brokers}
         if not listeners.tls:
             del flags["tls"]  # it has no `--no-tls`, so False means that it was not given
         external_options.refuse_for_running_cluster("--bootstrap", **flags)
@@ -108,7 +110,7 @@ def certify(
     else:
         _refuse_counting_options(given["id_of"], given["decode"])
         given["reads"] = [_fed_topic(described.topics)] if feed_per_s else []
-    broker_count = opt.whole(brokers, "--brokers", 3)
+    broker_count = opt.whole(brokers or "3", "--brokers", 3)
     service = described.service(broker_count, reads=given["reads"])
     cluster = ClusterSpec(program_options.cluster_options(*listeners, chosen, like_kafka=names_service), external)
     within_ms = opt.duration_ms(within, "--within")

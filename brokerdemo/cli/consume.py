@@ -30,6 +30,8 @@ from brokerdemo.kafka.client.group_member import GroupMember
 from brokerdemo.kafka.record_batch import Record
 from coordination.closed_pipes import check_reader
 
+VALUE_FORMAT = "%s\\n"
+
 
 def add(app: typer.Typer) -> None:
     app.command(
@@ -67,7 +69,7 @@ def consume(
             description="Output format: %s value, %k key, %S value size, %K key size, %h headers, %t topic, %p "
             "partition, %o offset, %T timestamp.",
         ),
-    ] = "%s\\n",
+    ] = VALUE_FORMAT,
     group: Annotated[
         str,
         typer.Option(
@@ -86,6 +88,8 @@ def consume(
     number, most = opt.whole_if_given(partition, "--partition"), opt.whole_if_given(count, "--count", 0, opt.INT64_MAX)
     if group and partition:
         raise opt.usage("--group and --partition cannot be used together", suggest("consume", topic, "-g", group))
+    if as_json and form != VALUE_FORMAT:
+        raise opt.usage("--format and --json cannot be used together", "leave one of them out")
     run = _Consumption(topic, kcat_json if as_json else parse_format(form), most, group)
     start = begin_at("--from", begin)
     chosen = None if number is None else [number]

@@ -17,7 +17,6 @@ from brokerdemo.cli.app import PrintedError
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.control_socket.client import ControlClient
-from brokerdemo.cluster.data_directories import reopen_command
 from brokerdemo.cluster.processes import host
 from brokerdemo.cluster.up_options import DEFAULT_BASE_PORT, DEFAULT_COORDINATION_PORT, UpOptions
 from brokerdemo.common.errors import ClusterError, Code
@@ -158,12 +157,10 @@ def _clusters() -> Iterator[Check]:
                 yield Check("left over", "ok", f"{directory.name}: was killed", state_dir.not_running(place).do)
         elif directory.name not in alive and place.keep_mark.exists():
             found = f"{directory}: kept until: {suggest('down', '--delete-data', '--cluster', place.name)}"
-            yield Check("kept data", "ok", found, state_dir.start_kept_command(place))
+            yield Check("kept data", "ok", found, state_dir.reopen_command(place))
         for previous in sorted(directory.glob("previous-*")):
             found = f"{previous}: from a crashed cluster; delete it if you do not need it"
-            if not (previous / state_dir.OPTIONS_FILE).exists():
-                found += f". {state_dir.OPTIONS_UNKNOWN}"
-            yield Check("old data", "ok", found, reopen_command(place.name, previous))
+            yield Check("old data", "ok", found, state_dir.reopen_command(place, previous))
 
 
 def versions() -> dict[str, str]:

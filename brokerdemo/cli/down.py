@@ -65,7 +65,12 @@ def down(
     how: dict[str, int] = {"force": force, "keep_data": keep_data}
     if (within_ms := opt.duration_ms(within, "--within")) is not None:
         how["within_ms"] = within_ms
-    names = state_dir.running() if every else [_select(keep_data=keep_data, delete_data=delete_data).name]
+    names = state_dir.running() if every else [_select(delete_data=delete_data).name]
+    for place in map(state_dir.layout, names if keep_data else ()):
+        if state_dir.read_cluster_json(place).get("is_temporary") and not state_dir.data_elsewhere(place):
+            what = f'the data of the temporary cluster "{place.name}" cannot be kept'
+            why = "the command that started it removes its files"
+            raise ClusterError(Code.USAGE, what, why, "start it with --data DIR")
     if every and names and not yes:
         opt.confirm(f"Stop {plural(len(names), 'cluster')} ({', '.join(names)})?", opt.with_arguments("--yes"))
     stopped = []
@@ -82,15 +87,15 @@ def down(
             screen.say(f'The data of cluster "{place.name}" is deleted.')
         elif is_in_state_dir and place.keep_mark.exists():
             screen.say(f"Its data is kept until: {suggest('down', '--delete-data', '--cluster', place.name)}")
-            screen.say(f"To start it again: {state_dir.start_kept_command(place)}")
+            screen.say(f"To start it again: {state_dir.reopen_command(place)}")
     if as_json:
         screen.emit({"stopped": stopped}, schema="brokerdemo.down/1")
     elif not names:
         screen.out("No cluster is running.")
 
 
-def _select(*, keep_data: bool, delete_data: bool) -> state_dir.StateDir:
-    """Return the cluster to stop. Raise ClusterError if its data cannot be kept or deleted as the user has asked."""
+def _select(*, delete_data: bool) -> state_dir.StateDir:
+    """Return the cluster to stop. Raise ClusterError if its data cannot be deleted as the user has asked."""
     named = os.environ.get("BROKERDEMO_CLUSTER")
     usual = state_dir.layout(named or state_dir.DEFAULT_NAME)
     if delete_data and any(usual.state_dir.glob("brokers/*/data")) and not state_dir.is_running(usual):
@@ -103,9 +108,6 @@ def _select(*, keep_data: bool, delete_data: bool) -> state_dir.StateDir:
     if delete_data and elsewhere:
         what, why = "--delete-data does not delete the directory of --data", "nothing was changed"
         raise ClusterError(Code.USAGE, what, why, f"{suggest('down')}, and then delete {elsewhere} yourself")
-    if keep_data and not elsewhere and state_dir.read_cluster_json(place).get("is_temporary"):
-        what, why = "the data of a temporary cluster cannot be kept", "the command that started it removes its files"
-        raise ClusterError(Code.USAGE, what, why, "start it with --data DIR")
     return place
 
 

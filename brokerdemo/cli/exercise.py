@@ -317,14 +317,7 @@ def report(
 
     Shows where students are stuck, and their most common wrong predictions.
     """
-    students = []
-    for file in files:
-        try:
-            students.append(ProgressFile(file))
-        except ClusterError as error:
-            if not students and file is files[-1]:
-                raise
-            screen.warn(f"left out of the report: {error.why}")
+    students = [ProgressFile(file) for file in files]
     header = ("EXERCISE", "BEGAN", "PASSED", "FAILED CHECKS", "FAILED MOSTLY WITH", "WRONG PREDICTION")
     screen.print_table(header, class_report(students), right=(1, 2, 3))
 

@@ -211,6 +211,8 @@ def explore(
         raise opt.usage("--fault names a fault of certify, and explore has points", "--list, and then --at POINT")
     if bootstrap:
         raise opt.usage("explore starts its own brokers, because it fails single requests", "leave out --bootstrap")
+    if only_lists and junit:
+        raise opt.usage("--list tries no point, so there is no result for --junit", "leave one of them out")
     behaviour = chosen_behaviour(**behaviour_flags._asdict())
     reads, writes = _with_expectations(flags.given["reads"], flags.given["writes"], expect or [])
     given: dict[str, Any] = asdict(flags) | {"reads": reads, "writes": writes}

@@ -91,12 +91,13 @@ def produce(
     A topic that does not exist is created, if the cluster allows that.
     """
     kafka_client.check_topic(topic)
-    headers = opt.pairs(header or [], suggest("produce", topic, "-H", "source=shell"))
+    example = suggest("produce", topic, "-H", "source=shell")
+    headers = [pair for text in header or () for pair in opt.pairs([text], example).items()]  # a name may repeat
     record_of = partial(
         _record_of,
         None if key is None else os.fsencode(key),
         os.fsencode(delimiter),
-        tuple((name, os.fsencode(value)) for name, value in headers.items()),
+        tuple((name, os.fsencode(value)) for name, value in headers),
         null,
     )
     within_ms = opt.duration_ms(within, "--within")

@@ -116,11 +116,14 @@ class ServiceFlags:
         for command in filter(None, (given[name] for name in ("check", "feed", "encode", "decode"))):
             parse_command(command)
         paths = [os.fspath(origin / path) if origin else path for path in self.feed_from] or [""]
-        if len(",".join(given["reads"]).split(",")) == 1:
-            paths = paths[-1:]  # as with any option that takes one value, the last one counts
+        if origin and len(",".join(given["reads"]).split(",")) == 1:
+            paths = paths[-1:]  # a stored exploration may have several, of which it has fed the last
         headers = tuple(map(_header, self.header))
         feeds = [replace(feed(path, given["key_delimiter"]), headers=headers) for path in paths]
-        return ServiceSpec.parse(topics=self.topics, brokers=brokers, feeds=feeds, **given)
+        service = ServiceSpec.parse(topics=self.topics, brokers=brokers, feeds=feeds, **given)
+        if not origin and (overridden := [topic.name for topic in self.topics if topic not in service.topics]):
+            raise opt.usage(f"topic {overridden[0]} is given twice, with different sizes", "give its size only once")
+        return service
 
 
 def service_sections(of_input: str, of_verdict: str) -> dict[str, str]:

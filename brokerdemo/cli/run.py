@@ -23,6 +23,7 @@ from brokerdemo.cli.up_settings import (
     parse_settings,
     warn_of_ignored_settings,
     with_up_options,
+    written_settings,
 )
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.processes.host import check_ports_free
@@ -157,15 +158,11 @@ def _execute(command: list[str], environment: dict[str, str]) -> int:
 
 def _settings(given: Given) -> dict[str, Setting]:
     """Read the `up` options. Those that identify a cluster must not be shared, so only the command line sets them."""
-    settings = find_settings(given, {"load": "0"})
-    connect = settings["connect"]
-    if connect.value and not given["connect"]:
+    connect = written_settings(given).get("connect")
+    if connect and connect.value and not given["connect"]:
         screen.warn(f"connect from {connect.origin} is ignored: a temporary cluster has its own coordination server")
     own = {"name": f"run-{os.urandom(4).hex()}", "base-port": "auto", "data": "", "connect": ""}
-    for name, value in own.items():
-        if settings[name].origin != f"--{name}":
-            settings[name] = Setting(value, "default")
-    return settings
+    return find_settings(given, {"load": "0", **own}, fixed=own)
 
 
 def _options(settings: Mapping[str, Setting]) -> UpOptions:

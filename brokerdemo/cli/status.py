@@ -51,6 +51,8 @@ def status(
     as_json: opt.Json = False,
 ) -> None:
     """Show the state of the brokers and partitions."""
+    if watch and check:
+        raise opt.usage("--check needs one status, and --watch has no end", suggest("status", "--check"))
     if watch:
         _follow(wide=wide, as_json=as_json)
         return

@@ -14,14 +14,13 @@ from brokerdemo.cli.down import stop_cluster
 from brokerdemo.cli.status import bootstrap
 from brokerdemo.cli.up_settings import (
     OPTIONS,
-    Given,
     Setting,
     find_settings,
     parse_settings,
     warn_of_ignored_settings,
     with_up_options,
 )
-from brokerdemo.cluster import state_dir, stored_options
+from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.processes import launcher
 from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.common.errors import ClusterError, Code
@@ -30,6 +29,7 @@ from brokerdemo.common.redaction import shown_value
 from brokerdemo.common.suggestions import suggest
 lazy from brokerdemo.broker.settings.assignments import shown_settings
 lazy from brokerdemo.cli import dashboard
+lazy from brokerdemo.cluster import stored_data
 lazy from brokerdemo.cluster.replies import UpReply
 
 
@@ -61,7 +61,7 @@ def up(
     reopen: Annotated[
         bool,
         typer.Option(
-            "--reopen", description="Start the data of --data, or the kept data, with the options that it last had."
+            "--reopen", description="Start stored data, also after a crash, with exactly the options that it last had."
         ),
     ] = False,
     yes: opt.ManyBrokers = False,
@@ -78,20 +78,21 @@ def up(
     stop the cluster, or d to detach and leave it running.
 
     Cluster options can also be set in environment variables (such as BROKERDEMO_BROKERS), in ./brokerdemo.toml, or in
-    ~/.config/brokerdemo/config.toml.
+    ~/.config/brokerdemo/config.toml. Kept data and the data of --data keep their options: those of the last start are
+    the defaults.
     \f
     In a file, options go at the top level or in an `[up]` table, which takes precedence. Write `--no-certificates` as
     `certificates = false`. In `data`, `~` means your home directory.
 
     Args:
         --reopen: The stored options replace those of the environment and the files, and the command line overrides
-            them. Settings stay as they were last changed, until a `reset`. A topic of `--topic` that was deleted is
-            created again.
+            them.
         --set: Takes one setting, or [pasted lines](settings.md#pasted-settings). The command line, the environment and
             the files are merged, so each overrides only the keys that it has. `reset` keeps these values.
     """
-    given["name"] = given["name"] or os.environ.get("BROKERDEMO_CLUSTER")
-    settings = _reopened_settings(given) if reopen else find_settings(given)
+    if given["name"] is None:
+        given["name"] = os.environ.get("BROKERDEMO_CLUSTER") or None
+    settings = find_settings(given, reopen=reopen)
     if print_config:
         _print_config(settings, as_json)
         return
@@ -100,21 +101,9 @@ def up(
         opt.confirm_many_brokers(len(wanted.ids))
     if with_dashboard:
         dashboard.check_installed()  # before anything is started
+    if not as_json and any(setting.origin.endswith(state_dir.OPTIONS_FILE) for setting in settings.values()):
+        screen.say("The data keeps the options that it last had. To see them, add --print-config.")
     raise typer.Exit(_start(wanted, detach=detach, with_dashboard=with_dashboard, as_json=as_json))
-
-
-def _reopened_settings(given: Given) -> dict[str, Setting]:
-    """Return the options that are stored with the data, overridden by those on the command line."""
-    found = find_settings(given)
-    where = parse_settings({name: found[name] for name in ("name", "data")})
-    root = Path(where.data) if where.data else state_dir.layout(where.name).state_dir
-    origin = os.fspath(root / state_dir.OPTIONS_FILE)
-    stored = {name: Setting(text, origin) for name, text in stored_options.read(root).items()}
-    if given["brokers"]:
-        stored["broker-ids"] = Setting("", "default")
-    typed = {name: setting for name, setting in found.items() if setting.origin.startswith(f"--{name}")}
-    # With `data`, the data of a crashed cluster in the state directory is not moved aside.
-    return found | {"set": Setting("", "default"), "data": Setting(os.fspath(root), "--reopen")} | stored | typed
 
 
 def _start(wanted: UpOptions, *, detach: bool, with_dashboard: bool, as_json: bool) -> int:
@@ -202,7 +191,9 @@ def _print_ready(wanted: UpOptions, result: UpReply, dashboard_url: str | None, 
 
 def _print_config(settings: dict[str, Setting], as_json: bool) -> None:
     wanted = parse_settings(settings)
-    state_dir.layout(wanted.name)  # validates the name
+    place = state_dir.layout(wanted.name)
+    if place.reuses_data(wanted.data):
+        stored_data.check(Path(wanted.data or place.state_dir), wanted)
     warn_of_ignored_settings(wanted)
     if wanted.settings:
         shown = shown_settings(dict(wanted.settings))

@@ -4,9 +4,10 @@ import inspect
 import os
 import re
 import textwrap
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from pathlib import Path
 from typing import Annotated, Any, NamedTuple
+lazy import difflib
 lazy import tomllib
 
 import typer
@@ -14,7 +15,8 @@ import typer
 from brokerdemo.broker.settings.like_kafka import LIKE_KAFKA_OPTIONS
 from brokerdemo.cli import screen
 from brokerdemo.cli import shared_options as opt
-from brokerdemo.cluster.up_options import KAFKA_VERSIONS, UpOption, UpOptions, up_options
+from brokerdemo.cluster import state_dir, stored_options
+from brokerdemo.cluster.up_options import BROKERS_MAX, UpOption, UpOptions, up_options
 from brokerdemo.common.durations import parse_ms
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.suggestions import suggest
@@ -27,6 +29,13 @@ OPTIONS = {option.name: option for option in up_options().values()}
 """The cluster options by name. Each can be set on the command line, in the environment or in a file."""
 _REPEATABLE = ("topic", "set")
 _NEGATABLE = ("certificates", "like-kafka")
+_VARIABLES = {name: "BROKERDEMO_" + name.replace("-", "_").upper() for name in OPTIONS}
+_REPLACES = {
+    "brokers": ("broker-ids",),
+    "broker-ids": ("brokers",),
+    "connect": ("coordination", "observers", "coordination-host"),
+}
+"""The options that contradict each of these, and that it overrides if their source has a lower precedence."""
 _CORRECT_FILE = "correct the file, or move it away"
 _PREFIX_CHARACTERS_MAX = 200
 _KEY_PARTS_MAX = 16
@@ -57,14 +66,10 @@ def with_up_options[Command: Callable[..., None]](
 
 
 def _parameter(option: UpOption, own_default: str) -> inspect.Parameter:
-    kind, default = str, ""  # type: Any, Any
-    if option.is_flag:
-        kind, default = bool | None, None
-    elif option.name in _REPEATABLE:
-        kind, default = list[str] | None, None
-    annotation = Annotated[kind, command_line_option(option.name, own_default)]
+    kind: Any = bool if option.is_flag else list[str] if option.name in _REPEATABLE else str
+    annotation = Annotated[kind | None, command_line_option(option.name, own_default)]
     name = option.name.replace("-", "_")
-    return inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=default, annotation=annotation)
+    return inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=None, annotation=annotation)
 
 
 def command_line_option(name: str, own_default: str = "") -> Any:
@@ -88,7 +93,15 @@ class Setting(NamedTuple):
 
 def parse_settings(settings: Mapping[str, Setting]) -> UpOptions:
     """Parse the result of `find_settings`. Raise ClusterError for an invalid value, naming where it was set."""
-    return UpOptions(**parse_fields(settings))
+    options = UpOptions(**parse_fields(settings))
+    count = settings.get("brokers", Setting("", "default"))
+    if count.value and count.origin != "default" and options.brokers != len(options.ids):
+        what = f"{_place('brokers', count.origin)} is {options.brokers}, but broker-ids names {len(options.ids)}"
+        raise opt.usage(what, "leave one of them out")
+    timeout = settings.get("session-timeout")
+    if timeout and timeout.origin == "--session-timeout" and parse_ms(timeout.value) != options.session_timeout_ms:
+        raise opt.usage("--session-timeout contradicts the session timeout in --set", "leave one of them out")
+    return options
 
 
 def warn_of_ignored_settings(options: UpOptions) -> None:
@@ -138,35 +151,98 @@ def _place(name: str, origin: str) -> str:
     return origin if origin.startswith(("--", "$")) else f"{origin}: {name}"
 
 
-def find_settings(given: Given, defaults: Mapping[str, str] | None = None) -> dict[str, Setting]:
-    """Return each option's value, by precedence: command line, environment, ./brokerdemo.toml, user config, default."""
-    chosen = _chosen_settings(given, _read_files())
-    settings = {
-        name: Setting((defaults or {}).get(name, option.default), "default") for name, option in OPTIONS.items()
-    }
+def find_settings(
+    given: Given, defaults: Mapping[str, str] = frozendict(), *, fixed: Collection[str] = (), reopen: bool = False
+) -> dict[str, Setting]:
+    """Return each option's value, from the first source that has it.
+
+    The sources are the command line, the environment, ./brokerdemo.toml, the user's config file, the command's own
+    defaults, the options that are stored with the data on which the cluster starts, and the defaults of `up`.
+
+    Args:
+        given: The command line.
+        defaults: The command's own defaults.
+        fixed: The options among these defaults that only the command line overrides.
+        reopen: Let the stored options override the environment and the files, and require that there are some.
+    """
+    if empty := [name for name in OPTIONS if given.get(name.replace("-", "_")) == ""]:
+        raise opt.usage(f"--{empty[0]} is empty", "give it a value, or leave it out")
+    typed, *others = _sources(given)
+    others = [{name: setting for name, setting in source.items() if name not in fixed} for source in others]
+    others.append({name: Setting(text, "default") for name, text in defaults.items()})
+    written = _merged(typed, *others)
+    stored = _stored_settings(written, reopen=reopen)
+    if reopen:
+        others = [{name: setting for name, setting in source.items() if name != "set"} for source in others]
+        chosen = _merged(typed, _without_other_mode(stored, typed), *others)
+    else:
+        chosen = _merged(typed, *others, _without_other_mode(stored, written))
+    if "broker-ids" in stored and "broker-ids" not in chosen:
+        chosen |= _numbered(chosen["brokers"], stored["broker-ids"])
+    settings = {name: Setting(option.default, "default") for name, option in OPTIONS.items()}
     if _is_like_kafka(chosen):
         settings |= {name: Setting(value, "like-kafka") for name, value in LIKE_KAFKA_OPTIONS.items()}
     return settings | chosen
 
 
-def _chosen_settings(given: Given, files: Mapping[Path, Mapping[str, str]]) -> dict[str, Setting]:
-    """Return the options that the user has set, each from the source with the highest precedence."""
-    chosen = {}
-    for name in OPTIONS:
-        flag, variable = given.get(name.replace("-", "_")), "BROKERDEMO_" + name.replace("-", "_").upper()
-        sources = [
-            (f"--{name}", _text(name, flag) if flag or flag is False else None),
-            (f"${variable}", os.environ.get(variable)),
-            *((str(path), values.get(name)) for path, values in files.items()),
-        ]
-        found = [Setting(value, origin) for origin, value in sources if value is not None]
-        if name == "set" and found:
-            # Precedence applies to each key, so that one --set does not discard the other settings of a file.
-            assignments = _text(name, [source.value for source in reversed(found) if source.value])
-            # The text is printed and saved, and a comment may have a password.
-            chosen[name] = Setting(without_comments(assignments), ", ".join(source.origin for source in found))
-        elif found:
-            chosen[name] = found[0]
+def _stored_settings(written: Mapping[str, Setting], *, reopen: bool) -> dict[str, Setting]:
+    """Return the options that are stored with the data on which a cluster would start, if there are any."""
+    where = parse_fields({name: written[name] for name in written.keys() & {"name", "data"}})
+    place = state_dir.layout(where.get("name", state_dir.DEFAULT_NAME))
+    root = Path(where.get("data", place.state_dir))
+    if not (reopen or place.reuses_data(where.get("data"))):
+        return {}
+    stored = stored_options.read(root, is_required=reopen)
+    stored.pop("set", None)  # the znodes have these settings, and they may have been changed there
+    settings = {name: Setting(text, os.fspath(root / state_dir.OPTIONS_FILE)) for name, text in stored.items()}
+    if stored.get("connect"):
+        settings = {name: settings[name] for name in settings.keys() - _REPLACES["connect"]}
+    if reopen:  # with `data`, the data of a crashed cluster in the state directory is not moved aside
+        settings["data"] = Setting(os.fspath(root), "--reopen")
+    return settings
+
+
+def _without_other_mode(stored: dict[str, Setting], written: Mapping[str, Setting]) -> dict[str, Setting]:
+    """Leave out the stored options whose defaults `like-kafka` chooses, if the user has switched it on or off."""
+    if _is_like_kafka(stored) == _is_like_kafka({**stored, **written}):
+        return stored
+    return {name: setting for name, setting in stored.items() if name not in LIKE_KAFKA_OPTIONS}
+
+
+def _numbered(count: Setting, stored_ids: Setting) -> dict[str, Setting]:
+    """Return the `broker-ids` of so many brokers on stored data: its own brokers first, then the lowest free ids."""
+    wanted = parse_fields({"brokers": count, "broker-ids": stored_ids})
+    if "broker_ids" not in wanted or wanted["brokers"] > BROKERS_MAX:
+        return {}
+    ids = list(dict.fromkeys([*wanted["broker_ids"], *range(1, BROKERS_MAX + 1)]))[: wanted["brokers"]]
+    return {"broker-ids": Setting(_text("broker-ids", ids), count.origin)}
+
+
+def written_settings(given: Given) -> dict[str, Setting]:
+    """Return the options that the user has written, each from the source with the highest precedence."""
+    return _merged(*_sources(given))
+
+
+def _sources(given: Given) -> list[dict[str, Setting]]:
+    """Return the options of the command line, of the environment and of each file, in the order of their precedence."""
+    flags = {name: given.get(name.replace("-", "_")) for name in OPTIONS}
+    typed = {name: Setting(_text(name, flag), f"--{name}") for name, flag in flags.items() if flag or flag is False}
+    config_home = Path(os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config"))
+    paths = [Path("brokerdemo.toml"), config_home / "brokerdemo/config.toml"]
+    return [typed, _read_environment(), *(_read_file(path.absolute()) for path in paths if os.path.lexists(path))]
+
+
+def _merged(*sources: Mapping[str, Setting]) -> dict[str, Setting]:
+    """Return each option from the first source that has it."""
+    chosen: dict[str, Setting] = {}
+    for source in reversed(sources):
+        replaced = {other for name, setting in source.items() if setting.value for other in _REPLACES.get(name, ())}
+        chosen = {name: chosen[name] for name in chosen.keys() - replaced} | dict(source)
+    if found := [source["set"] for source in sources if "set" in source]:
+        # Precedence applies to each key, so that one --set does not discard the other settings of a file.
+        assignments = _text("set", [setting.value for setting in reversed(found) if setting.value])
+        # The text is printed and saved, and a comment may have a password.
+        chosen["set"] = Setting(without_comments(assignments), ", ".join(setting.origin for setting in found))
     return chosen
 
 
@@ -182,49 +258,42 @@ def chosen_behaviour(**flags: str | bool | list[str] | None) -> dict[str, Settin
     They look for `like-kafka`, `set` and `kafka-version` where `up` does. They take `session-timeout` and
     `certificates` from the command line, and from the other sources only to override `like-kafka`.
 
-    An invalid config file does not stop these commands. It is ignored with a warning.
-
     Args:
         **flags: The values of the command's own options, such as `like_kafka=True` or `set=["num.partitions=3"]`.
 
     Raises:
-        ClusterError: If a value is invalid. The message says where it was set.
+        ClusterError: If a file or a value is invalid. The message says where.
     """
-    try:
-        chosen = _chosen_settings(flags, _read_files())
-    except ClusterError as error:
-        chosen = _chosen_settings(flags, {})
-        if "kafka-version" not in chosen:
-            screen.warn(f"{error.what}, so no Kafka version is read from a file, nor any other option")
-    from_anywhere = {"like-kafka", "set", "kafka-version", *(LIKE_KAFKA_OPTIONS if _is_like_kafka(chosen) else ())}
+    written = written_settings(flags)
+    from_anywhere = {"like-kafka", "set", "kafka-version", *(LIKE_KAFKA_OPTIONS if _is_like_kafka(written) else ())}
     chosen = {
         name: setting
-        for name, setting in chosen.items()
+        for name, setting in written.items()
         if setting.value and (name in from_anywhere or setting.origin == f"--{name}")
     }
-    version = chosen.get("kafka-version")
-    if version and version.value not in map(str, KAFKA_VERSIONS):
-        what = f"{version.origin}: {version.value!r} is not a Kafka version that can be chosen"
-        raise opt.usage(what, "use the major version, 3 or 4")
-    parse_fields(chosen)
+    parse_fields(written)
     return chosen
 
 
-def _read_files() -> dict[Path, dict[str, str]]:
-    """Return the options in ./brokerdemo.toml and in the user's config file, in the order of their precedence."""
-    config_home = Path(os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config"))
-    paths = [Path("brokerdemo.toml"), config_home / "brokerdemo/config.toml"]
-    return {path.absolute(): _read_file(path.absolute()) for path in paths if os.path.isfile(path)}
+def _read_environment() -> dict[str, Setting]:
+    """Return the options in the environment. Raise ClusterError for a variable whose name is nearly that of one."""
+    for variable in sorted(os.environ.keys() - _VARIABLES.values()):
+        prefix, _, name = variable.lower().replace("_", "-").partition("-")
+        if prefix == "brokerdemo" and (meant := difflib.get_close_matches(name, OPTIONS, cutoff=0.85)):
+            raise opt.usage(f"${variable} is not an option of `up`", f"rename it to {_VARIABLES[meant[0]]}")
+    return {name: Setting(os.environ[key], f"${key}") for name, key in _VARIABLES.items() if key in os.environ}
 
 
-def _read_file(path: Path) -> dict[str, str]:
+def _read_file(path: Path) -> dict[str, Setting]:
     """Return the options in a TOML file."""
     try:
         text = read_settings(path)
         if long_key := re.search(_LONG_KEY, text):
             line = text.count("\n", 0, long_key.start()) + 1
             raise TextFileError(path, f"a key has more than {_KEY_PARTS_MAX} parts", line)
-        return _options_in(tomllib.loads(text), path)
+        document = tomllib.loads(text)
+        table = document.pop("up") if isinstance(document.get("up"), dict) else {}
+        return _merged(_options_in(table, path), _options_in(document, path))
     except TextFileError as error:
         raise opt.usage(str(error), _CORRECT_FILE) from None
     except tomllib.TOMLDecodeError as error:
@@ -233,25 +302,20 @@ def _read_file(path: Path) -> dict[str, str]:
         raise opt.usage(f"{path}: a key or a value is too large or nested too deeply", _CORRECT_FILE) from None
 
 
-def _options_in(document: dict[str, Any], path: Path) -> dict[str, str]:
-    """Return the options of a TOML document. Values in its `[up]` table override top-level ones.
-
-    An unknown key is an error, except at the top level of a file with an `[up]` table, where it causes a warning.
-    """
-    table = document.pop("up") if isinstance(document.get("up"), dict) else None
-    if table is not None:
-        for key in [key for key in document if key.replace("_", "-") not in OPTIONS]:
-            screen.warn(f"{path}: {key!r} is not a setting of `up`, and is ignored")
-            del document[key]
+def _options_in(table: dict[str, Any], path: Path) -> dict[str, Setting]:
+    """Return the options at the top level of a TOML file, or in its `[up]` table."""
     values = {}
-    for key, value in (*document.items(), *(table or {}).items()):
+    for key, value in table.items():
         name = key.replace("_", "-")
         if name not in OPTIONS:
             what, why = f"{path}: {key!r} is not a setting of `up`", f"there are {', '.join(OPTIONS)}"
             raise ClusterError(Code.USAGE, what, why, _CORRECT_FILE)
         if isinstance(value, dict) and name != "set":
             raise opt.usage(f"{path}: {key!r} is a table, and must be a value", _CORRECT_FILE)
-        values[name] = _text(name, list(_assignments(value)) if isinstance(value, dict) else value)
+        if name in values:
+            raise opt.usage(f"{path}: {name!r} is set twice", _CORRECT_FILE)
+        text = _text(name, list(_assignments(value)) if isinstance(value, dict) else value)
+        values[name] = Setting(text, os.fspath(path))
     return values
 
 

@@ -23,7 +23,7 @@ from brokerdemo.cluster.control_socket.verbs import Targets
 from brokerdemo.cluster.coordination_client import CoordinationClient, RemoteBrokers
 from brokerdemo.cluster.copy_watch import CopyWatch
 from brokerdemo.cluster.damage_watch import DamageWatch
-from brokerdemo.cluster.data_directories import DataDirectories, up_arguments
+from brokerdemo.cluster.data_directories import DataDirectories
 from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.fault_injection import FaultInjector, InjectorEvent
 from brokerdemo.cluster.moves import Moves
@@ -40,6 +40,7 @@ from brokerdemo.cluster.replies import DownReply
 from brokerdemo.cluster.sampler import Sampler
 from brokerdemo.cluster.state_dir import StateDir
 from brokerdemo.cluster.stops import Stops
+from brokerdemo.cluster.stored_options import initial_settings
 from brokerdemo.cluster.targets import Candidates, Target
 from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.common.errors import ClusterError, Code
@@ -305,8 +306,8 @@ class ClusterContext:
             "is_temporary": self.options.ends_with_owner,
             "started_by_group": self.options.process_group,
             "topics": [[topic.name, topic.partitions, topic.rf] for topic in self.options.initial_topics],
-            "settings": self.options.selected_settings.config,
-            "up_options": up_arguments(self.options, sorted(self.brokers.by_id)),
+            "topics_grow_to": self.options.topics_grow_to,
+            "settings": initial_settings(self.options, self.data.stored_options),
         }
         try:
             state_dir.write_cluster_json(self.paths, content)

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import trio
 
-from brokerdemo.cluster import state_dir, stored_options
+from brokerdemo.cluster import state_dir, stored_data, stored_options
 from brokerdemo.cluster.state_dir import OPTIONS_FILE, StateDir
 from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.common.errors import ClusterError, Code
@@ -34,19 +34,19 @@ class DataDirectories:
         self._paths = paths
         self.root = Path(options.data) if options.data else paths.state_dir
         """The directory that contains `coordination/` and `brokers/ID/data/`."""
-        self.is_reused = bool(options.data) or paths.keep_mark.exists()
+        self.is_reused = paths.reuses_data(options.data)
         """True if the cluster starts with the existing data in `root`."""
         self.is_started = False
         """True once `up` has reported success. Until then, stopping the cluster restores the earlier directories."""
+        self.stored_brokers = stored_data.stored_brokers(self.root) if self.is_reused else []
+        """The ids of the brokers whose existing data this cluster reuses."""
+        self.stored_options: dict[str, str] = {}
+        """The options that the data had before this start, once it is prepared."""
         self._crashed = state_dir.read_cluster_json(paths)
         self._existing = _directories(self.root)
         self._previous: Path | None = None
         self._earlier_options: bytes | None = None
         self._is_prepared = False
-
-    def stored_brokers(self) -> list[int]:
-        """Return the ids of the brokers whose existing data this cluster reuses."""
-        return _broker_ids(self._existing) if self.is_reused else []
 
     def check_not_in_use(self) -> None:
         """Raise ClusterError if another process has locked a directory that this cluster needs."""
@@ -65,8 +65,11 @@ class DataDirectories:
     def prepare(self) -> str:
         """Make `root` ready for the start. Return a warning if the data of an earlier cluster was moved aside.
 
-        Raises ClusterError if `root` cannot be written.
+        Raises ClusterError if `root` cannot be written, or if the options do not fit its data.
         """
+        if self.is_reused:
+            stored_data.check(self.root, self._options)
+            self.stored_options = stored_options.read(self.root)
         try:
             self.root.mkdir(mode=0o700, parents=True, exist_ok=True)
             warning = self._move_aside() if self._existing and not self.is_reused else ""
@@ -78,7 +81,7 @@ class DataDirectories:
                     log.unlink()
             (self.root / "brokers").mkdir(mode=0o700, exist_ok=True)
             racks = stored_options.round_robin_racks(self._options, list(self._options.ids))
-            self._write_options(stored_options.encode(self._options, racks))
+            self._write_options(stored_options.encode(self._options, racks, self.stored_options))
         except OSError as error:
             what = f"the data directory {self.root} cannot be used"
             raise ClusterError(Code.ENVIRONMENT, what, str(error.strerror), suggest("up", "--data", "./data")) from None
@@ -88,7 +91,7 @@ class DataDirectories:
     def store_brokers(self, racks: dict[int, str]) -> None:
         """Update the stored options after brokers were added or removed. `racks` has the rack of each broker."""
         try:
-            self._write_options(stored_options.encode(self._options, racks))
+            self._write_options(stored_options.encode(self._options, racks, self.stored_options))
         except OSError as error:  # the cluster works without it
             print(f"{OPTIONS_FILE} is out of date: {error}", file=sys.stderr)
 
@@ -100,11 +103,8 @@ class DataDirectories:
         self._previous = previous = next(path for path in candidates if not path.exists())
         previous.mkdir(mode=0o700)
         _move(self.root, previous)
-        # cluster.json describes another directory if a cluster with --data has run in the meantime.
-        known = self._crashed.get("up_options") if self._crashed.get("data") == os.fspath(self.root) else None
-        reopen = reopen_command(self._options.name, previous, known)
-        note = "" if (previous / OPTIONS_FILE).exists() else f" {state_dir.OPTIONS_UNKNOWN}."
-        return f"the data of the last cluster was moved aside.{note} To reopen it, stop this cluster and run: {reopen}"
+        reopen = state_dir.reopen_command(self._paths, previous)
+        return f"the data of the last cluster was moved aside. To reopen it, stop this cluster and run: {reopen}"
 
     async def release(self, *, keep: bool) -> None:
         """Delete or keep the data, and remove cluster.json. Call this after all processes have exited."""
@@ -147,36 +147,3 @@ def _move(source: Path, target: Path) -> None:
     """Move the data of a cluster and its options to another directory. Remove the directories that become empty."""
     for path in [*_directories(source), *source.glob(OPTIONS_FILE)]:
         os.renames(path, target / path.relative_to(source))
-
-
-def _broker_ids(directories: list[Path]) -> list[int]:
-    """Return the ids of the brokers among the directories. That of a removed broker may still have a user's files."""
-    used = (path.parent.name for path in directories if (path / "owner").exists())
-    return sorted(int(name) for name in used if name.isdecimal())
-
-
-def up_arguments(options: UpOptions, broker_ids: list[int]) -> list[str]:
-    """Return the arguments of `up`, except `--data`, that reopen the data of a cluster with these brokers."""
-    return [*_detached(options.name), *_selecting(broker_ids), "--reopen"]
-
-
-def reopen_command(name: str, root: Path, recorded: list[str] | None = None) -> str:
-    """Return the command that reopens the data in `root`, which no cluster is using.
-
-    Earlier releases stored no options with the data. They listed some in cluster.json, which `recorded` has if known.
-    """
-    if (root / OPTIONS_FILE).exists():
-        arguments = [*_detached(name), "--reopen"]
-    else:
-        arguments = recorded or [*_detached(name), *_selecting(_broker_ids(_directories(root)))]
-    return suggest("up", *arguments, "--data", root)
-
-
-def _detached(name: str) -> list[str]:
-    return ["-d"] if name == state_dir.DEFAULT_NAME else ["-d", "--name", name]
-
-
-def _selecting(broker_ids: list[int]) -> list[str]:
-    if broker_ids == list(range(1, len(broker_ids) + 1)):
-        return ["-n", str(len(broker_ids))] if broker_ids else []
-    return ["--broker-ids", ",".join(map(str, broker_ids))]

@@ -12,6 +12,7 @@ import sys
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from dataclasses import replace
 
 import trio
 
@@ -22,14 +23,12 @@ from brokerdemo.broker.settings.definitions import MIN_INSYNC_REPLICAS, TRANSACT
 from brokerdemo.broker.settings.like_kafka import LIKE_KAFKA_SETTINGS
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.context import ClusterContext
-from brokerdemo.cluster.data_directories import up_arguments
 from brokerdemo.cluster.operations import drain, load, topics
 from brokerdemo.cluster.operations.conditions import wait_registered
 from brokerdemo.cluster.processes import host, security_files
 from brokerdemo.cluster.processes.broker_processes import LocalBroker
 from brokerdemo.cluster.processes.coordination_server import CoordinationServer, Ensemble
 from brokerdemo.cluster.replies import InitialTopic, UpReply
-from brokerdemo.cluster.stored_data import check_coordination_data
 from brokerdemo.cluster.stored_options import round_robin_racks
 from brokerdemo.cluster.targets import COORDINATION
 from brokerdemo.cluster.up_options import (
@@ -46,6 +45,7 @@ from brokerdemo.common.events import partition_name
 from brokerdemo.common.listeners import LOOPBACK, PLAINTEXT, SECURE_LISTENERS, Address, added_listeners
 from brokerdemo.common.plurals import plural, some
 from brokerdemo.common.suggestions import suggest
+from brokerdemo.common.topic_partition import TopicPartition
 from brokerdemo.observe.model.entities import Leadership
 from brokerdemo.version import version
 from coordination.connect_string import host_and_port
@@ -109,8 +109,6 @@ class Startup:
         await self._end_leftovers()
         context.data.check_not_in_use()
         self._check_host()
-        if context.data.is_reused:
-            check_coordination_data(context.data_root, options)
         if warning := context.data.prepare():
             self._warnings.append(warning)
         context.log.write_to(context.paths.events)
@@ -159,10 +157,6 @@ class Startup:
             addresses = [host_and_port(*address) for address in self._advertised(options.secure_listener)]
             protocol = security_files.write_client_settings(context.paths.security_dir, addresses, options)
             await self._step("secure ports", f"{protocol}, {', '.join(addresses)}")
-        if context.embedded and (absent := sorted(set(context.data.stored_brokers()) - set(options.ids))):
-            self._warnings.append(
-                f"{_brokers_text(absent)} in the stored data, but not started: {self._up_with(absent)}"
-            )
         ms = self._ms(time.monotonic_ns())
         context.log.emit({"event": "cluster_ready", "ms": ms, "brokers": list(options.ids)})
         return self._result(brokers, controller, topics, ms)
@@ -208,7 +202,7 @@ class Startup:
             async with context.coordination.client("up"):
                 await self._step("coordination", f"external, {context.brokers.connect}")
             context.log.emit({"event": "coordination_started", "connect": context.brokers.connect, "mode": "external"})
-        stored = context.data.stored_brokers() if context.embedded else []
+        stored = context.data.stored_brokers if context.embedded else []
         context.nursery.start_soon(context.remote_brokers.run, context.coordination, stored)
 
     async def _start_brokers(self, brokers: list[LocalBroker], since: int) -> Leadership:
@@ -401,14 +395,14 @@ class Startup:
                             return
 
     async def _create_topics(self) -> list[InitialTopic]:
-        wanted = self._options.initial_topics
+        wanted, grows_to = self._options.initial_topics, self._options.topics_grow_to
         existed = set()
         for topic in wanted:
             await self._wait_for_other_hosts(topic)
             # `create` gives up if the service is silent for a second, as it can be while all hosts restart.
             await self._context.coordination.read_or_last_known(silent_s=math.inf)
             try:
-                await topics.create(self._context, topic.name, topic.partitions, topic.rf)
+                await topics.create(self._context, topic.name, topic.partitions, topic.rf, grows_to=grows_to)
             except ClusterError as error:
                 if error.code != Code.CONFLICT and topic.name not in self._context.coordination.last_known.topics:
                     raise
@@ -433,15 +427,28 @@ class Startup:
                     nursery.start_soon(self._fail_if_brokers_are_missing, topic.name)
                 await topics.wait_led(self._context, topic.name, partitions, Timeout(math.inf))
                 nursery.cancel_scope.cancel()
+            if topic.name in existed:
+                await self._check_size(topic, partitions)
             self._marks["led"] = time.monotonic_ns()
             made.append(entry)
             await self._step(f"topic {topic.name}", f"{plural(partitions, 'partition')}, {detail}, all led")
         return made
 
-    async def _fail_if_brokers_are_missing(self, topic: str) -> None:
-        """Raise ClusterError as soon as a stored topic has offline partitions that need brokers which were
-        not started.
+    async def _check_size(self, topic: TopicSpec, partitions: int) -> None:
+        """Raise ClusterError if an existing topic has another size than `--topic` says.
+
+        A topic that the data was last started with passes, because it may have been altered since.
         """
+        if topic.text in (topic.name, *self._context.data.stored_options.get("topic", "").split(",")):
+            return
+        state, _fresh = await self._context.coordination.read_or_last_known(silent_s=math.inf)
+        rf = len(state.partitions[TopicPartition(topic.name, 0)].target)
+        if replace(topic, partitions=partitions, rf=rf).text != topic.text:
+            what, why = f"--topic {topic.text} cannot be applied", f"the topic exists as {topic.name}:{partitions}:{rf}"
+            raise ClusterError(Code.USAGE, what, why, "give that size, and change it with `topics alter` or `reassign`")
+
+    async def _fail_if_brokers_are_missing(self, topic: str) -> None:
+        """Raise ClusterError as soon as a stored topic has offline partitions that need brokers of other hosts."""
         while True:
             await trio.sleep(OFFLINE_CHECK_S + self._context.coordination.reread_pause_s)
             state, _fresh = await self._context.coordination.read_or_last_known()
@@ -456,16 +463,8 @@ class Startup:
                     Code.CONFLICT,
                     f"the stored data needs more brokers: {_brokers_text(needed)} not started",
                     f"no other broker is known to have all records of {some(offline)}",
-                    self._up_with([*needed, *self._context.data.stored_brokers()]),
+                    "add --topic none, to start without waiting for that topic",
                 )
-
-    def _up_with(self, brokers: list[int]) -> str:
-        """Return the `up` command that starts this cluster with these additional brokers."""
-        arguments = up_arguments(self._options, sorted({*self._options.ids, *brokers}))
-        data = ["--data", self._options.data] if self._options.data else []
-        command = suggest("up", *arguments, *data)
-        # A failed start stores no options, so --reopen may not know of these.
-        return f"{command}   # with your --tls and --sasl" if self._options.secure_listener else command
 
 
 def _brokers_text(ids: list[int]) -> str:

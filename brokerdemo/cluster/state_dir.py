@@ -37,7 +37,6 @@ SOCKET_PATH_MAX_BYTES = 103  # macOS; Linux has 107
 POLL_S = 0.02
 OPTIONS_FILE = "brokerdemo-options.json"
 """The file beside a cluster's data that has its options (`stored_options.py`)."""
-OPTIONS_UNKNOWN = "An earlier release has stored it, so add the other options that it had, such as --sasl and --tls"
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,40}")
 _pinned: dict[str, StateDir] = {}
 
@@ -92,6 +91,10 @@ class StateDir:
     def keep_mark(self) -> Path:
         """A marker file for kept data: each `up` reuses the data, and only `down --delete-data` deletes it."""
         return self.state_dir / "KEEP"
+
+    def reuses_data(self, data: str | None) -> bool:
+        """Return True if a start with this value of `--data` opens the existing data, instead of an empty cluster."""
+        return bool(data) or self.keep_mark.exists()
 
     def remove_data(self) -> None:
         """Remove the data of the brokers and of the coordination server."""
@@ -334,23 +337,20 @@ def not_running(place: StateDir) -> ClusterError:
     if os.path.exists(place.cluster_json):
         # `down` removes cluster.json, so a supervisor that left one was killed.
         why = "its supervisor was killed; the processes of the cluster ended with it"
-        crashed = read_cluster_json(place)
-        if data := crashed.get("data"):
-            why += ", and its data is still there"
-            if "--reopen" not in crashed["up_options"]:
-                why += f". {OPTIONS_UNKNOWN}"
-            do = suggest("up", *crashed["up_options"], "--data", data)
+        if data := read_cluster_json(place).get("data"):
+            why, do = f"{why}, and its data is still there", reopen_command(place, Path(data))
     elif place.keep_mark.exists():
-        why, do = "it was stopped, and its data is kept", start_kept_command(place)
+        why, do = "it was stopped, and its data is kept", reopen_command(place)
     return ClusterError(Code.NOT_FOUND, f'no running cluster named "{place.name}"', why, do)
 
 
-def start_kept_command(place: StateDir) -> str:
-    """Return the command that starts kept data with its options, which an earlier release has not stored."""
-    name = [] if place.name == DEFAULT_NAME else ["--name", place.name]
-    if (place.state_dir / OPTIONS_FILE).exists():
-        return suggest("up", "-d", *name, "--reopen")
-    return f"{suggest('up', '-d', *name)}   # and the options that it had"
+def reopen_command(place: StateDir, data: Path | None = None) -> str:
+    """Return the command that starts a directory of data, or else the kept data, with the options that it had."""
+    words = ["up", "-d"] if place.name == DEFAULT_NAME else ["up", "-d", "--name", place.name]
+    where = ["--data", data] if data else []
+    if ((data or place.state_dir) / OPTIONS_FILE).exists():
+        return suggest(*words, "--reopen", *where)
+    return f"{suggest(*words, *where)}   # and the options that it had, such as -n, --sasl and --tls"
 
 
 def already_running(place: StateDir) -> ClusterError:

@@ -1,20 +1,46 @@
-"""Checks, before `up` starts any process, that the znodes which describe the stored records still exist.
-
-Topics are defined by znodes, so with an empty coordination service the logs would belong to no topic. A broker also
-refuses such a service (`broker/membership/data_directory.py`), but by then new coordination data has already been
-created.
-"""
+"""Checks, before `up` starts any process, that a start on existing data gives up none of its records or protection."""
 
 import shlex
 from pathlib import Path
 
 from brokerdemo.broker.membership.data_directory import holds_records
+from brokerdemo.cluster import stored_options
+from brokerdemo.cluster.state_dir import OPTIONS_FILE
 from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.common.plurals import plural
+
+
+def check(data_root: Path, options: UpOptions) -> None:
+    """Raise ClusterError if the options would open the data without its TLS, login, service, znodes or brokers."""
+    stored = stored_options.read(data_root)
+    for name, value in (("tls", options.tls), ("sasl", options.sasl), ("connect", options.connect)):
+        if not value and stored.get(name) not in (None, "", "false"):
+            what = f"this start would open the data in {data_root} without its --{name}; nothing was changed"
+            do = f"add --{name}\nor to give it up: delete its line in {data_root / OPTIONS_FILE}"
+            raise ClusterError(Code.USAGE, what, "the stored option is overridden with an empty or false value", do)
+    check_coordination_data(data_root, options)
+    brokers = stored_brokers(data_root)
+    if absent := sorted(set(brokers) - set(options.ids)):
+        ids = ",".join(map(str, dict.fromkeys([*brokers, *options.ids])))
+        what = f"this start would leave out {plural(len(absent), 'broker')} of {data_root}; nothing was changed"
+        why = f"the data has broker {', '.join(map(str, absent))}, and only `remove` takes a broker out of a cluster"
+        raise ClusterError(Code.USAGE, what, why, f"the same command with --broker-ids {ids}, and without -n")
+
+
+def stored_brokers(data_root: Path) -> list[int]:
+    """Return the ids of the brokers that have data. The directory of a removed one may still have a user's files."""
+    names = (owner.parent.parent.name for owner in data_root.glob("brokers/*/data/owner"))
+    return sorted(int(name) for name in names if name.isdecimal())
 
 
 def check_coordination_data(data_root: Path, options: UpOptions) -> None:
-    """Raise ClusterError (CONFLICT) if brokers have records but the embedded servers would start without znodes."""
+    """Raise ClusterError (CONFLICT) if brokers have records but the embedded servers would start without znodes.
+
+    Topics are defined by znodes, so with an empty coordination service the logs would belong to no topic. A broker also
+    refuses such a service (`broker/membership/data_directory.py`), but by then new coordination data has already been
+    created.
+    """
     if options.connect is not None or not any(map(holds_records, data_root.glob("brokers/*/data"))):
         return
     directory = data_root / "coordination"

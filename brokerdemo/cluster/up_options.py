@@ -17,6 +17,7 @@ from brokerdemo.common.listeners import (
     SECURE_LISTENERS,
     Address,
     added_listeners,
+    is_loopback,
     parse_endpoints,
     secure_listener,
 )
@@ -29,14 +30,16 @@ lazy from brokerdemo.broker.settings.assignments import (
     parse_assignments,
     select,
 )
-lazy from brokerdemo.broker.settings.definitions import chosen_defaults
+lazy from brokerdemo.broker.settings.definitions import UNCLEAN_LEADER_ELECTION, chosen_defaults
 lazy from brokerdemo.broker.settings.model import Value
+lazy from brokerdemo.broker.settings.names import dotted
 lazy from brokerdemo.broker.settings.rejected import explain, shortened
 lazy from brokerdemo.broker.znodes import PARTITIONS_MAX
 
 DEFAULT_BASE_PORT = 19092
 DEFAULT_COORDINATION_PORT = 12181
 READY_WITHIN_MS = 30_000
+SESSION_TIMEOUT_MS_MAX = 60_000
 BROKERS_MAX = 200
 OBSERVERS_MAX = 90  # the ensemble's client ports must stay below its quorum ports, which are 100 higher
 PORT_MAX = 65_535
@@ -48,6 +51,7 @@ type Given = Mapping[str, Any]
 _NONE: Given = {}
 type _Errors = Iterator[tuple[str, str, str]]
 """The problem, the reason and a suggestion for each invalid option."""
+_TOPICS = "create.topics"  # KAFKA_CREATE_TOPICS of some images, in the format of --topic
 EXTERNAL = "EXTERNAL"
 """The name of the listener on the brokers' usual ports, if clients reach these through a port mapping.
 
@@ -64,6 +68,7 @@ class TopicSpec:
     rf: int = 3
     has_default_rf: bool = field(default=False, compare=False, repr=False)
     """True if the user has left out the replication factor."""
+    has_default_partitions: bool = field(default=False, compare=False, repr=False)
 
     @classmethod
     def parse(cls, text: str) -> TopicSpec:
@@ -76,11 +81,21 @@ class TopicSpec:
                 "a topic is NAME:PARTITIONS:REPLICATION-FACTOR",
                 suggest("up", "--topic", "orders:6:3"),
             )
-        return cls(name=parsed[1], partitions=int(parsed[2] or 6), rf=int(parsed[3] or 3), has_default_rf=not parsed[3])
+        defaults = {"has_default_partitions": not parsed[2], "has_default_rf": not parsed[3]}
+        return cls(name=parsed[1], partitions=int(parsed[2] or 6), rf=int(parsed[3] or 3), **defaults)
+
+    @property
+    def text(self) -> str:
+        """The topic as the user has written it. This is the inverse of `parse`."""
+        written = [self.name, self.partitions, self.rf]
+        return ":".join(map(str, written[: 1 if self.has_default_partitions else 2 if self.has_default_rf else 3]))
 
     def on(self, brokers: int) -> TopicSpec:
         """Return this topic for a cluster of so many brokers, which caps the default replication factor."""
         return replace(self, rf=min(self.rf, brokers)) if self.has_default_rf else self
+
+
+DEFAULT_TOPIC = TopicSpec.parse("demo")
 
 
 def parse_load(text: str) -> int:
@@ -170,11 +185,12 @@ def _port(text: str) -> int:
 
 
 def _kafka_version(text: str) -> int:
-    major, dot, _ = text.strip().partition(".")
-    if dot and major in map(str, KAFKA_VERSIONS):
+    if text.strip() not in map(str, KAFKA_VERSIONS):
+        major = text.strip().partition(".")[0]
+        do = suggest("up", "--kafka-version", major if major in map(str, KAFKA_VERSIONS) else max(KAFKA_VERSIONS))
         what = f"{text!r} is not a Kafka version that can be chosen"
-        raise ClusterError(Code.USAGE, what, "use the major version, 3 or 4", suggest("up", "--kafka-version", major))
-    return _integer(text)
+        raise ClusterError(Code.USAGE, what, "use the major version, 3 or 4", do)
+    return int(text)
 
 
 def _unsafe(text: str) -> str:
@@ -187,6 +203,11 @@ def _words(text: str) -> tuple[str, ...]:
     return tuple(word.strip() for word in text.split(",") if word.strip())
 
 
+def _racks(text: str) -> tuple[str, ...]:
+    """Parse rack names. An empty one is a broker without a rack, as stored after `add --rack`."""
+    return tuple(rack.strip() for rack in text.removesuffix(",").split(",")) if text else ()
+
+
 def _directory(text: str) -> str:
     """Return an absolute path, expanding `~`. The shell does not expand it in a file or in `--data=~/x`."""
     return os.path.abspath(os.path.expanduser(text))
@@ -197,7 +218,10 @@ def _addresses(text: str) -> str:
 
 
 def _topics(text: str) -> tuple[TopicSpec, ...]:
-    return () if text == "none" else tuple(TopicSpec.parse(word) for word in _words(text))
+    words = _words(text)
+    if "none" in words and len(words) > 1:
+        raise ValueError("'none' cannot be combined with a topic")
+    return tuple(TopicSpec.parse(word) for word in words if word != "none")
 
 
 def _assignments(text: str) -> tuple[tuple[str, str], ...]:
@@ -295,7 +319,7 @@ class UpOptions:
         "Death certificates end a crashed broker's session at once. "
         "When they are turned off, crashes are detected only by the session timeout (default: on).",
     )
-    racks: tuple[str, ...] = _option((), _words, "racks", "A,B,...", "Rack names, assigned to the brokers round-robin.")
+    racks: tuple[str, ...] = _option((), _racks, "racks", "A,B,...", "Rack names, assigned to the brokers round-robin.")
     broker_ids: tuple[int, ...] | None = _option(
         None, parse_broker_ids, "broker-ids", "1-3", "Broker ids to use instead of 1 to N, as a list or range."
     )
@@ -369,6 +393,8 @@ class UpOptions:
             raise ClusterError(Code.USAGE, *mistake)
         if self.settings:
             self.check_settings(stored=None if self._may_have_stored_settings() else {})
+            if timeout := self.selected_settings.config.get("session.timeout.ms"):  # the brokers prefer the setting
+                object.__setattr__(self, "session_timeout_ms", min(int(timeout), SESSION_TIMEOUT_MS_MAX))
 
     def _errors(self) -> _Errors:
         """Check the options. Take only the first error, because each check assumes that the earlier ones passed."""
@@ -384,18 +410,16 @@ class UpOptions:
         if twice := sorted({broker_id for broker_id in ids if ids.count(broker_id) > 1}):
             yield (f"broker id {twice[0]} is given twice", "", suggest("up", "--broker-ids", "1-3"))
         yield from self._topic_errors()
-        if self.kafka_version not in KAFKA_VERSIONS:
-            yield (
-                f"{self.kafka_version!r} is not a Kafka version that can be chosen",
-                "use the major version, 3 or 4",
-                suggest("up", "--kafka-version", "4"),
-            )
+        _kafka_version(str(self.kafka_version))
         yield from self._coordination_errors()
         yield from self._network_errors()
 
     def _topic_errors(self) -> _Errors:
-        if self.topics:
-            partitions = sum(topic.partitions for topic in self.topics)
+        if topics := self.written_topics:
+            first = {topic.name: topic for topic in reversed(topics)}
+            if twice := [topic.name for topic in topics if topic != first[topic.name]]:
+                yield (f"topic {twice[0]} is given twice, with different sizes", "", "leave one of them out")
+            partitions = sum(topic.partitions for topic in topics)
             if partitions > PARTITIONS_MAX:
                 why = f"the limit is {PARTITIONS_MAX:,} for all --topic options together"
                 yield (f"--topic asks for {partitions:,} partitions", why, suggest("up", "--topic", "orders:12:3"))
@@ -411,6 +435,9 @@ class UpOptions:
                 )
 
     def _coordination_errors(self) -> _Errors:
+        if self.connect and (self.coordination, self.observers, self.coordination_host) != (1, 0, LOOPBACK):
+            what = "--coordination, --observers and --coordination-host do not apply with --connect"
+            yield (what, "no coordination server is started", "leave them out, or leave out --connect")
         if self.coordination not in (1, 3, 5, 7):
             yield (
                 f"{self.coordination} coordination servers cannot be started",
@@ -429,7 +456,7 @@ class UpOptions:
                 f"the limit is {OBSERVERS_MAX}",
                 suggest("up", "--coordination", self.coordination, "--observers", "2"),
             )
-        if not 100 <= self.session_timeout_ms <= 60_000:
+        if not 100 <= self.session_timeout_ms <= SESSION_TIMEOUT_MS_MAX:
             yield (
                 f"session timeout {self.session_timeout_ms} ms is out of bounds",
                 "it must be between 100 ms and 60 s; with less, the sessions of healthy brokers would expire",
@@ -499,6 +526,11 @@ class UpOptions:
             raise ClusterError(
                 Code.USAGE, f"{shortened(setting.name)} cannot be set for the cluster", setting.reason, do
             )
+        advertised = {PLAINTEXT: (self.host, 0), **self.advertised_at(0)}.values()
+        is_exposed = not is_loopback(self.plaintext_host) and not all(is_loopback(host) for host, _ in advertised)
+        if is_exposed and self.selected_settings.config.get(UNCLEAN_LEADER_ELECTION.name, "").lower() == "true":
+            what, why = f"{UNCLEAN_LEADER_ELECTION.name} works on loopback only", "it can lose records"
+            raise ClusterError(Code.USAGE, what, why, f"leave it out, and use {suggest('elect', '--unclean')}")
 
     @property
     def default_settings(self) -> dict[str, Value]:
@@ -508,11 +540,7 @@ class UpOptions:
     @property
     def selected_settings(self) -> Selection:
         """The `settings` to store, and a note about those that have no effect."""
-        return self.select_settings("cluster", dict(self.settings))
-
-    def select_settings(self, scope: str, settings: Mapping[str, Any]) -> Selection:
-        """Return those settings of a kind of scope that this cluster stores, and a note about any without effect."""
-        return select(scope, settings, like_kafka=self.like_kafka)
+        return select("cluster", {key: text for key, text in self.settings if dotted(key) != _TOPICS})
 
     @property
     def restart_awaits_expiry(self) -> bool:
@@ -545,10 +573,25 @@ class UpOptions:
     @property
     def initial_topics(self) -> tuple[TopicSpec, ...]:
         """The topics to create when the cluster starts."""
-        if self.topics is None:
-            return (TopicSpec(name="demo", partitions=6, rf=min(3, len(self.ids))),)
+        if (topics := self.written_topics) is None:
+            return (DEFAULT_TOPIC.on(len(self.ids)),)
         # With `connect`, the brokers of other hosts may hold the other replicas.
-        return self.topics if self.connect else tuple(topic.on(len(self.ids)) for topic in self.topics)
+        return topics if self.connect else tuple(topic.on(len(self.ids)) for topic in topics)
+
+    @property
+    def written_topics(self) -> tuple[TopicSpec, ...] | None:
+        """The `topics`, and the further ones of KAFKA_CREATE_TOPICS. None if the user has named neither."""
+        named = {topic.name for topic in self.topics or ()}
+        words = (word for key, text in self.settings if dotted(key) == _TOPICS for word in _words(text))
+        further = [TopicSpec.parse(word) for word in words if word.partition(":")[0] not in named]
+        return (*(self.topics or ()), *further) if further else self.topics
+
+    @property
+    def topics_grow_to(self) -> int:
+        """The replicas that the default topic gets as the brokers of other hosts join, or 0 if it stays as it is."""
+        may_be_joined = self.connect or self.coordination_host != LOOPBACK
+        lacks_replicas = self.written_topics is None and len(self.ids) < DEFAULT_TOPIC.rf
+        return DEFAULT_TOPIC.rf if may_be_joined and lacks_replicas else 0
 
     @property
     def secure_listener(self) -> str:

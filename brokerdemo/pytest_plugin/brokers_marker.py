@@ -27,6 +27,8 @@ def shape_of(marker: pytest.Mark | None, defaults: Mapping[str, Any]) -> dict[st
     shape: dict[str, Any] = {}
     for given in (defaults, marker.kwargs if marker else {}):
         _check_names(given)
+        if given.keys() & {"n", "brokers"}:
+            shape.pop("broker_ids", None)  # it would override the number
         shape |= {"n" if name == "brokers" else name: value for name, value in given.items()}
     try:
         dict(shape.get("settings") or {})
@@ -46,6 +48,11 @@ def _check_names(arguments: Mapping[str, Any]) -> None:
         raise pytest.fail.Exception(f"@pytest.mark.brokers {error}", pytrace=False) from None
     if arguments.keys() >= {"n", "brokers"}:
         pytest.fail("@pytest.mark.brokers takes either n or brokers", pytrace=False)
+    count = arguments.get("n", arguments.get("brokers"))
+    if count and arguments.get("broker_ids"):
+        with naming_the_marker(arguments):
+            if str(count) != str(named := len(options_of({"broker_ids": arguments["broker_ids"]}).ids)):
+                raise ValueError(f"broker_ids names {named} brokers")
 
 
 def accepted_by(item: pytest.Item, defaults: Mapping[str, Any]) -> frozenset[str]:

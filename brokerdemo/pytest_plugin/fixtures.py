@@ -34,6 +34,8 @@ from brokerdemo.testing.harness.zookeeper.fixture import ZooKeeper, zookeeper_en
 _HEALED: pytest.StashKey[on_demand.Lifecycle] = pytest.StashKey()
 """The cluster of `session_brokers`, if `_session_brokers_healed` cleans it up after this test."""
 _SESSION_ZOOKEEPER = pytest.StashKey[ZooKeeper]()
+_OF_THE_MARKER = ("brokers", "certify", "zookeeper")
+"""The fixtures that a test's `brokers` marker configures."""
 
 
 @pytest.fixture
@@ -71,7 +73,7 @@ def brokers(
 
 @pytest.fixture(scope="session")
 def brokers_arguments() -> Mapping[str, Any]:
-    """The default arguments of the `brokers` marker, which also apply to `session_brokers`.
+    """The default arguments of the `brokers` marker, which also apply to `session_brokers`, but not to `certify`.
 
     Override this fixture to configure the cluster for all tests, for example by returning `{"n": 3}`.
     """
@@ -114,9 +116,14 @@ def _session_brokers_healed(request: pytest.FixtureRequest) -> Iterator[None]:
     clusters = request.getfixturevalue("_broker_clusters")
     request.node.stash[_HEALED] = cluster
     cluster.brokers.aio._accepted = request.node.stash[ACCEPTED] = accepted_by(request.node, clusters.session_shape)
+    shape = shape_of(request.node.get_closest_marker("brokers"), clusters.session_shape)
     if isinstance(clusters, ExternalClusters):  # the test's marker applies to the same cluster
-        cluster_of(
-            shape_of(request.node.get_closest_marker("brokers"), clusters.session_shape), clusters, uses_session=True
+        cluster_of(shape, clusters, uses_session=True)
+    elif not clusters.is_session_shape(shape) and not any(may_request(request, name) for name in _OF_THE_MARKER):
+        pytest.fail(
+            "@pytest.mark.brokers cannot change the cluster of `session_brokers`\n"
+            "  try: return its arguments from the fixture `brokers_arguments`",
+            pytrace=False,
         )
     for _ in _one_test(cluster, clusters):
         yield
@@ -242,9 +249,9 @@ def zookeeper(request: pytest.FixtureRequest, _zookeeper_server: ZooKeeper) -> I
     accepted = request.node.stash[ACCEPTED] = accepted_by(request.node, request.getfixturevalue("brokers_arguments"))
     if not service.external or service.hosts != service.direct_hosts:
         require_sockets(unix=False)  # a suite may allow only the host of its own ensemble
-    marker = request.node.get_closest_marker("brokers")
-    if not service.external and marker and {"coordination", "observers"} & marker.kwargs.keys():
-        service = request.getfixturevalue("_zookeeper_ensembles")(*members_of(shape_of(marker, {})))
+    shape = shape_of(request.node.get_closest_marker("brokers"), request.getfixturevalue("brokers_arguments"))
+    if not service.external and {"coordination", "observers"} & shape.keys():
+        service = request.getfixturevalue("_zookeeper_ensembles")(*members_of(shape))
     leaks: list[str] = []
     with service.for_test(leaks.append) as own:
         request.node.stash[ZOOKEEPER_IN_USE] = own

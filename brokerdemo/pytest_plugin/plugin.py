@@ -8,7 +8,7 @@ import os
 
 import pytest
 
-from brokerdemo.pytest_plugin.session import COMMANDS
+from brokerdemo.pytest_plugin.session import COMMANDS, check_options
 
 
 def _why_unsupported() -> str:
@@ -105,3 +105,4 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", _MARKER)
+    check_options(config)

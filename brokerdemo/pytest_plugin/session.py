@@ -28,6 +28,19 @@ def suite_choices(config: pytest.Config) -> dict[str, bool]:
     return {} if chosen is None else {"like_kafka": chosen}
 
 
+def check_options(config: pytest.Config) -> None:
+    """Raise UsageError for an option that cannot be applied."""
+    option = config.getoption
+    needs = {f"--{prefix}-{verb}": f"--{prefix}-bootstrap" for prefix in ("brokers", "scenario") for verb in COMMANDS}
+    if not option("--scenario-bootstrap"):
+        needs["--brokers-client-config"] = "--brokers-bootstrap"
+    for name, needed in needs.items():
+        if option(name) and not option(needed):
+            raise pytest.UsageError(f"{name} requires {needed}")
+    if (repeat := option("--scenario-repeat")) is not None and repeat < 1:
+        raise pytest.UsageError("--scenario-repeat must be at least 1")
+
+
 def external_options(config: pytest.Config, prefix: str) -> ExternalOptions | None:
     """Return the external cluster given by the `--brokers-*` or `--scenario-*` options, or None if there is none."""
     if not (bootstrap := config.getoption(f"--{prefix}-bootstrap")):

@@ -42,7 +42,6 @@ def test_a_variable_stands_for_its_setting(text: str) -> None:
         "CLUSTER_ID=abc",
         "KAFKA_LOGS_DIRS=/data",
         "KAFKA_ZOOKEEPER_CONNECT_TIMEOUT_MS=6000",
-        "KAFKA_CREATE_TOPICS=orders:3:1",
         "KAFKA_LISTENERS=INSIDE://:9092,NOSSL://:9093",
         "KAFKA_LISTENER_SECURITY_PROTOCOL_MAP=SSL:SSL,INSIDE:PLAINTEXT,SASL_SSL:SASL_SSL",
         "share.coordinator.state.topic.min.isr=1",

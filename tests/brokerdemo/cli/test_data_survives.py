@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from brokerdemo.cluster import state_dir
+from brokerdemo.testing.harness.zookeeper.fixture import zookeeper_server
 from tests.brokerdemo.cli.conftest import Cli, Ran, stop_all_clusters
 
 pytestmark = pytest.mark.processes
@@ -32,8 +33,8 @@ def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 def shell(home: Path, cli: Cli) -> Iterator[Shell]:
     """Run a command line and check its exit code."""
 
-    def run(line: str, stdin: str = "", code: int = 0) -> Ran:
-        ran = cli(shlex.split(line), stdin.encode())
+    def run(line: str, stdin: str = "", code: int = 0, **variables: str) -> Ran:
+        ran = cli(shlex.split(line), stdin.encode(), **variables)
         assert ran.code == code, ran.err
         return ran
 
@@ -56,10 +57,9 @@ def test_failed_starts_leave_kept_data_and_events(shell: Shell) -> None:
         shell(f"up -d -n 1 --base-port {other.getsockname()[1]}", code=4)
     assert state_dir.layout().events.read_text() == events
     shell(f"{UP} -n 2 --wait 1ms", code=5)
-    too_few = shell(f"{UP} -n 1 --topic t:2:1", code=4)
-    assert "broker 2 is not started" in too_few.err
-    assert "try: brokerdemo up -d -n 2" in too_few.err
-    shell(too_few.err.partition("try: brokerdemo ")[2])
+    assert "the data has broker 2" in shell(f"{UP} -n 1 --topic t:2:1", code=2).err
+    assert "the topic exists as t:2:1" in shell(f"{UP} --topic t:2:2", code=2).err
+    shell("up -d")
     assert shell("consume t -e").out == "paid\n"
     shell("down --delete-data")
     assert not state_dir.layout().coordination_dir.exists()
@@ -73,7 +73,7 @@ def test_data_of_a_crashed_cluster_can_be_reopened_also_after_another_start(shel
     os.kill(state_dir.read_cluster_json(place)["pid"], signal.SIGKILL)
     state_dir.wait_released(place)
     advice = suggested(shell("status", code=3))
-    assert shlex.split(advice) == ["up", "-d", "-n", "1", "--reopen", "--data", str(place.state_dir)]
+    assert shlex.split(advice) == ["up", "-d", "--reopen", "--data", str(place.state_dir)]
 
     shell(f"{UP} -n 1 --wait 20ms", code=5)
     assert suggested(shell("status", code=3)) == advice
@@ -180,6 +180,36 @@ def test_a_crashed_cluster_is_reopened_as_it_was(shell: Shell, monkeypatch: pyte
     client = (place.security_dir / "client.properties").read_text()
     assert "security.protocol=SASL_SSL" in client
     assert "sasl.password=hunter2" in client
+
+
+@pytest.mark.long
+def test_a_plain_start_and_a_reset_keep_the_options_of_kept_data(shell: Shell) -> None:
+    shell(f"{UP} -n 1 --sasl me:hunter2 --topic t:1 --set num.partitions=2")
+    shell("down --keep-data")
+    file = state_dir.layout().state_dir / state_dir.OPTIONS_FILE
+    stored = file.read_text()
+    assert "without its --sasl" in shell("up -d", code=2, BROKERDEMO_SASL="").err
+    assert "the topic exists as t:1:1" in shell("up -d --topic t:2", code=2).err
+    again = shell("up -d")
+    assert ("SASL_PLAINTEXT" in again.err, "hunter2" in again.out + again.err) == (True, False)
+    shell("reset --yes")
+    assert json.loads(shell("zk get /config/cluster").out)["config"] == {"num.partitions": "2"}
+    assert file.read_text() == stored
+
+
+@pytest.mark.long
+def test_the_default_topic_is_replicated_to_a_host_that_joins(shell: Shell) -> None:
+    def replicas() -> set[int]:
+        shell("reset --heal-only --cluster one")  # waits for the steady state
+        return {len(row["isr"]) for row in shell("topics describe demo --cluster one --json").json["partitions"]}
+
+    with zookeeper_server() as server:
+        shell(f"{UP} --name one --connect {server.hosts} --broker-ids 1")
+        shell(f"{UP} --name two --connect {server.hosts} --broker-ids 2")
+        assert replicas() == {2}
+        shell("reset --yes --cluster one")
+        assert replicas() == {2}
+        shell("down --all -y --force")
 
 
 @pytest.mark.parametrize(("content", "code"), [(None, 3), ("{", 2), ('{"tls": 1}', 2), ('{"future": "x"}', 2)])

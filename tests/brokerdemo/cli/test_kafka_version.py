@@ -5,7 +5,6 @@ from pathlib import Path
 
 import pytest
 
-from brokerdemo.cli.up_settings import chosen_behaviour
 from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.testing.harness.control import fresh_cluster
@@ -51,13 +50,10 @@ def test_an_unknown_version_is_a_usage_error(command: str, value: str, cli: Cli)
 def test_the_error_names_the_file_that_has_an_unknown_version(cli: Cli) -> None:
     Path("brokerdemo.toml").write_text("kafka_version = 4.3")
     ran = cli("certify true")
-    assert (ran.code, "brokerdemo.toml: '4.3' is not a Kafka version" in " ".join(ran.err.split())) == (2, True)
-
-
-def test_a_file_that_up_rejects_is_ignored_with_a_warning(capsys: pytest.CaptureFixture[str]) -> None:
-    Path("brokerdemo.toml").write_text("kafka-version = 4\ncolour = 1")
-    assert (chosen_behaviour(kafka_version="4")["kafka-version"].value, capsys.readouterr().err) == ("4", "")
-    assert (chosen_behaviour(), "'colour'" in capsys.readouterr().err) == ({}, True)
+    assert (ran.code, "brokerdemo.toml: kafka-version: '4.3' is not a Kafka version" in " ".join(ran.err.split())) == (
+        2,
+        True,
+    )
 
 
 def test_only_the_option_overrides_the_version_of_a_scenario(passed: Passed) -> None:

@@ -40,15 +40,13 @@ def test_a_value_in_windows_1252_is_refused(read: Read) -> None:
         read('# für Anna\ndata = "Übung"', "cp1252")
 
 
-def test_an_unknown_key_outside_the_up_table_is_a_warning(read: Read, capsys: pytest.CaptureFixture[str]) -> None:
-    assert read("brokres = 3\n[up]\nseed = 1").seed == 1
-    assert "'brokres' is not a setting of `up`, and is ignored" in capsys.readouterr().err
-
-
 @pytest.mark.parametrize(
     ("text", "says"),
     [
         ("seed = 1\nbrokers = ", "line 2"),
+        ("brokres = 3\n[up]\nseed = 1", "'brokres' is not a setting"),
+        ("like-kafka = true\nlike_kafka = false", "'like-kafka' is set twice"),
+        ('brokers = 2\nbroker-ids = "1-3"', "is 2, but broker-ids names 3"),
         ("up = 3", "'up' is not a setting"),
         ("brokers = 3.5", "brokers: '3.5' is not a whole number"),
         ('topic = "t:00"', "topic: 't:00' is not a topic"),

@@ -22,13 +22,9 @@ def test_an_entry_is_appended_to_a_file_that_an_editor_has_saved(content, tmp_pa
 
 
 @pytest.mark.parametrize("line", ["[]", "{", '{"exercise": 7, "did": "began"}', '{"exercise": "a", "did": "checked"}'])
-def test_the_report_names_an_invalid_file_and_skips_it(line, tmp_path, capsys):
+def test_the_report_leaves_out_no_invalid_file(line, tmp_path, capsys):
     (good := tmp_path / "good").write_text(PASSED)
     (odd := tmp_path / "odd").write_text(f"{PASSED}\n{line}\n")
-    report([odd, good, tmp_path / "missing"])
-    printed = capsys.readouterr()
-    assert printed.out.splitlines()[1].split()[:3] == ["07_lock", "1", "1"]
-    assert "odd:2: " in printed.err
-    assert "missing" in printed.err
-    with pytest.raises(ClusterError, match="not a progress file"):
-        report([odd])
+    with pytest.raises(ClusterError, match=r"(?s)not a progress file.*odd:2: "):
+        report([good, odd])
+    assert capsys.readouterr().out == ""
