@@ -6,6 +6,7 @@ by every broker. Code reads it as in `settings.get(REASSIGN_DELAY_MS, topic)`.
 Kafka counterpart: KafkaConfig and LogConfig.
 """
 
+from collections.abc import Iterable
 from typing import Any
 
 from brokerdemo.broker.core.controller.model import NEVER, ControllerSettings
@@ -37,7 +38,7 @@ from brokerdemo.broker.settings.rates import parse_rate
 from brokerdemo.broker.settings.rejected import Rejected
 from brokerdemo.broker.settings.startup import SESSION_TIMEOUT_MS_MAX, SESSION_TIMEOUT_MS_MIN, StartSettings
 from brokerdemo.broker.storage.log_validator import LogSettings
-from brokerdemo.broker.znodes import PARTITIONS_MAX, UNTHROTTLED
+from brokerdemo.broker.znodes import PARTITIONS_MAX, UNTHROTTLED, Worker
 from brokerdemo.common.events import UNCLEAN_ELECTIONS
 from brokerdemo.common.internal_topics import INTERNAL_TOPICS, OFFSETS_TOPIC, TRANSACTIONS_TOPIC
 from brokerdemo.common.listeners import PLAINTEXT, SECURE_LISTENERS, added_listeners, format_endpoints, parse_endpoints
@@ -731,6 +732,14 @@ def check_listeners(values: Values, start: Values) -> list[Rejected]:
         return []
     reason = f"the broker has no listener {unknown[0]}, only {', '.join(known)}; --advertise adds one at the start"
     return [Rejected(ADVERTISED_LISTENERS.name, text, reason)]
+
+
+def check_unclean_elections(values: Values, workers: Iterable[Worker]) -> list[Rejected]:
+    """Reject unclean elections in `values` if the controller would not hold them with these brokers."""
+    if not values.get(UNCLEAN_ELECTIONS) or all(worker.is_on_loopback for worker in workers):
+        return []
+    reason = "it can lose records, so it works only if all brokers listen on loopback; request an unclean election"
+    return [Rejected(UNCLEAN_ELECTIONS, "true", reason)]
 
 
 def controller_settings(settings: Settings) -> ControllerSettings:

@@ -21,6 +21,7 @@ from brokerdemo.broker.settings.definitions import (
     SETTINGS,
     UNCLEAN_LEADER_ELECTION,
     check_listeners,
+    check_unclean_elections,
     start_values,
 )
 from brokerdemo.broker.settings.group_timing import check_timing
@@ -206,12 +207,6 @@ async def _set(
         conflicts = {rejected.reason for rejected in await _timing_conflicts(context, scope, wanted)}
         unreported = sorted(conflicts - {rejection["reason"] for rejection in result["rejected"]})
         warnings += [f"{why}; the brokers use a shorter interval until you change one of the two" for why in unreported]
-    if str(wanted.get(UNCLEAN_LEADER_ELECTION.name)).lower() == "true":
-        registrations = (await context.coordination.read_or_last_known())[0].workers.values()
-        if not all(registration.worker.is_on_loopback for registration in registrations):
-            warnings.append(
-                f"this has no effect unless all brokers listen on loopback; use {suggest('elect', '--unclean')}"
-            )
     if warning := "\n".join(filter(None, (*warnings, note))):
         result["warning"] = warning
     return result
@@ -371,6 +366,9 @@ async def checked(context: ClusterContext, scope: Scope, settings: Mapping[str, 
     member = next((broker for number, broker in context.brokers.by_id.items() if number == scope.broker), None)
     if member is not None:
         rejected += check_listeners(values, start_values(member.start_settings))
+    if values.get(UNCLEAN_LEADER_ELECTION.name):
+        registrations = (await context.coordination.read_or_last_known())[0].workers.values()
+        rejected += check_unclean_elections(values, (registration.worker for registration in registrations))
     if check_legacy(values, Settings(cluster={LEGACY_CONFIGS.name: False})):
         async with context.coordination.client("config set") as zk:
             rejected += check_legacy(values, await _of_cluster(context, zk))

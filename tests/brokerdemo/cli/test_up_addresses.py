@@ -48,11 +48,11 @@ def test_a_stored_address_is_printed_and_explained(cli: Cli, tmp_path: Path) -> 
     assert [text.endswith("config unset broker:1 advertised.listeners") for text in again["warnings"]] == [True]
 
 
-@pytest.mark.parametrize(("host", "is_warned"), [("127.0.0.1", False), ("0.0.0.0", True)])
-def test_unclean_elections_that_would_have_no_effect_are_explained(cli: Cli, host: str, is_warned: bool) -> None:
+@pytest.mark.parametrize(("host", "is_refused"), [("127.0.0.1", False), ("0.0.0.0", True)])
+def test_unclean_elections_that_would_have_no_effect_are_refused(cli: Cli, host: str, is_refused: bool) -> None:
     up(cli, f"--base-port auto --host {host} --advertise 127.0.0.1,OTHER://kafka.test")
-    ran = cli("config set cluster unclean.leader.election.enable=true --json")
-    assert ("loopback" in json.loads(ran.out).get("warning", "")) is is_warned
+    ran = cli("config set cluster unclean.leader.election.enable=true")
+    assert (ran.code == 2, "loopback" in ran.err) == (is_refused, is_refused)
 
 
 def listens(host: str, port: int) -> bool:

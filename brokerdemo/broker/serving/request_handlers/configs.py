@@ -28,6 +28,7 @@ from brokerdemo.broker.settings.definitions import (
     TRANSACTION_VERSION,
     TRANSACTIONS_TOPIC_MIN_ISR,
     check_listeners,
+    check_unclean_elections,
 )
 from brokerdemo.broker.settings.group_timing import check_bounds, check_timing
 from brokerdemo.broker.settings.legacy import check_legacy, is_removed
@@ -139,6 +140,7 @@ def check_config(apis: KafkaApis, scope: str, config: Mapping[str, str]) -> Valu
     """Parse and return the settings. Raise a `KafkaError` that names all those which are invalid in this scope."""
     values, rejected = SETTINGS.check(scope, config)
     rejected += check_listeners(values, apis.live.start) + check_legacy(values, apis.live.present)
+    rejected += check_unclean_elections(values, (broker.worker for broker in apis.metadata.brokers.values()))
     if rejected:
         raise rejections.invalid_config(scope, rejected)
     return values

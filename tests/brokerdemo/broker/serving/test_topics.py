@@ -12,7 +12,7 @@ from brokerdemo.broker.config.live_settings import LiveSettings
 from brokerdemo.broker.metadata.metadata_cache import LiveBroker, MetadataCache
 from brokerdemo.broker.metadata.topic_changes import request_deletion
 from brokerdemo.broker.serving.kafka_apis import KafkaApis
-from brokerdemo.broker.serving.request_handlers.configs import topic_exists
+from brokerdemo.broker.serving.request_handlers.configs import check_config, topic_exists
 from brokerdemo.broker.serving.request_handlers.topics import _delete, check_topic
 from brokerdemo.kafka.api.topics import CREATE_TOPICS, CreatableTopic, CreatableTopicConfig, CreateTopicsRequest
 from brokerdemo.kafka.client.connection import Connections
@@ -154,3 +154,13 @@ async def test_a_change_of_one_topic_does_not_wake_the_tasks_that_wait_for_anoth
         metadata.put_topic(name, name.encode(), {})
     await wait_all_tasks_blocked()
     assert checks[:2] == [False, True]
+
+
+def test_a_client_cannot_ask_for_unclean_elections_that_would_not_be_held() -> None:
+    metadata, config = MetadataCache(), {"unclean.leader.election.enable": "true"}
+    apis = cast("KafkaApis", SimpleNamespace(metadata=metadata, live=LiveSettings({}, 1)))
+    metadata.put_broker(1, LiveBroker(1, znodes.Worker("127.0.0.1", 1, "", "o", "i")))
+    assert check_config(apis, "topic", config)
+    metadata.put_broker(2, LiveBroker(1, znodes.Worker("kafka.test", 1, "", "o", "i")))
+    with pytest.raises(KafkaError, match="loopback"):
+        check_config(apis, "topic", config)
