@@ -10,6 +10,8 @@ from pathlib import Path
 
 DOCS = Path(__file__).resolve().parent
 PAGE = (DOCS / "scenarios.md").read_text(encoding="utf-8")
+RULE_FILE = "brokerdemo/broker/core/controller/elections.py"
+RULE_BEFORE, RULE_AFTER = re.findall(r"^[-+]( +return .*)$", PAGE, re.MULTILINE)
 COMMANDS = {
     "timeouts": "timeouts.py --vary session-timeout=500ms,1s,2s,3s",
     "gate": "kill_master --against ../main --threshold writable_ms:ratio<1.3",
@@ -29,11 +31,8 @@ def prepare(directory: Path) -> Path:
 
 
 def change_the_rule(checkout: Path) -> None:
-    before, after = re.findall(r"^[-+]( .*leader = .*)$", PAGE, re.MULTILINE)
-    elections = checkout / "brokerdemo/broker/core/controller/elections.py"
-    source = elections.read_text(encoding="utf-8")
-    assert before in source, "scenarios.md shows a line that elections.py no longer has"
-    elections.write_text(source.replace(before, after), encoding="utf-8")
+    elections = checkout / RULE_FILE
+    elections.write_text(elections.read_text(encoding="utf-8").replace(RULE_BEFORE, RULE_AFTER), encoding="utf-8")
 
 
 def run(checkout: Path, name: str, picture: Path) -> int:

@@ -3,8 +3,7 @@
 import shlex
 import sys
 import time
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -162,21 +161,16 @@ class _Output:
         """Run an experiment and print its results, also those before an interruption. Return the exit code."""
         self.print_lines(self._headings(experiment))
         self._progress_s = time.monotonic()
-        with self._printing_results(experiment):
-            experiment.run(lambda result, run: self._show_progress(experiment, result, run))
-        code = worst_of(experiment.results).exit_code
-        if self._wanted.self_test:
-            return self._judge_self_test(experiment.results, code)
-        return code
-
-    @contextmanager
-    def _printing_results(self, experiment: Experiment) -> Iterator[None]:
         try:
-            yield
+            experiment.run(lambda result, run: self._show_progress(experiment, result, run))
         except KeyboardInterrupt, DrillInterrupted:
             self._print_results(experiment)
             raise
         self._print_results(experiment)
+        code = worst_of(experiment.results).exit_code
+        if self._wanted.self_test:
+            return self._judge_self_test(experiment.results, code)
+        return code
 
     def _headings(self, experiment: Experiment) -> list[str]:
         headings = {}
@@ -240,11 +234,7 @@ class _Output:
             worst = worst_of(results)
             if worst.trouble and not (worst.is_interrupted or worst.checkout or self._wanted.external):
                 self.print_lines([f"rerun    {rerun.command([worst], self._wanted)}"])
-            self.print_lines(
-                report.verdict_lines(results, paint)
-                if experiment.has_table
-                else [report.verdict_line(results[0], paint)]
-            )
+            self.print_lines(report.verdict_lines(results, paint))
         if self._as_json:
             screen.emit(
                 exports.experiment_json(experiment.directory, results) if experiment.has_table else results[0].as_json()

@@ -7,7 +7,6 @@ from xml.etree import ElementTree
 from brokerdemo.common.visible_text import visible_lines
 
 type CaseResult = Literal["", "failure", "skipped", "error"]
-type Total = Literal["time", "tests", "failures", "errors", "skipped"]
 
 
 class Case(NamedTuple):
@@ -33,29 +32,22 @@ class Suite(NamedTuple):
 def junit_xml(name: str, cases: Iterable[Case], seconds: float, not_judged: str = "") -> str:
     """Return a document with one suite. If it was `not_judged` for some reason, it gets a case with that error."""
     verdict = [Case("verdict", "error", f"not judged: {not_judged.splitlines()[0]}", not_judged)] if not_judged else []
-    return document([Suite(name, [*cases, *verdict], seconds)], ("time", "tests", "failures", "skipped", "errors"))
+    return document([Suite(name, [*cases, *verdict], seconds)])
 
 
-def document(suites: Iterable[Suite], totals: Sequence[Total]) -> str:
-    """Return a document with these suites. Each has the attributes `totals`, in that order, which scripts may match."""
+def document(suites: Iterable[Suite]) -> str:
+    """Return a document with these suites."""
     root = ElementTree.Element("testsuites")
-    root.extend([_element(suite, totals) for suite in suites])
+    root.extend(map(_element, suites))
     # XML cannot contain control characters, such as colour codes in a program's output. ElementTree lets them pass.
     return f'<?xml version="1.0" encoding="utf-8"?>\n{visible_lines(ElementTree.tostring(root, encoding="unicode"))}\n'
 
 
-def _element(suite: Suite, totals: Sequence[Total]) -> ElementTree.Element:
+def _element(suite: Suite) -> ElementTree.Element:
     results = [case.result for case in suite.cases]
-    values: dict[Total, object] = {
-        "time": f"{suite.seconds:.3f}",
-        "tests": len(results),
-        "failures": results.count("failure"),
-        "errors": results.count("error"),
-        "skipped": results.count("skipped"),
-    }
-    element = ElementTree.Element("testsuite", name=suite.name)
-    for total in totals:
-        element.set(total, str(values[total]))
+    counts = {"failures": "failure", "errors": "error", "skipped": "skipped"}
+    totals = {"tests": str(len(results))} | {name: str(results.count(result)) for name, result in counts.items()}
+    element = ElementTree.Element("testsuite", {"name": suite.name, **totals, "time": f"{suite.seconds:.3f}"})
     if suite.properties is not None:
         properties = ElementTree.SubElement(element, "properties")
         for name, value in suite.properties.items():

@@ -27,7 +27,7 @@ CSV_START: Final = ("scenario", "checkout", "seed", "run", "fault", "fault_kind"
 def junit(*results: Result) -> str:
     """Return JUnit XML with one test suite for each result. Another checkout has one only if it could not run."""
     judged = (result for result in results if result.trouble or not result.checkout)
-    return document(map(_test_suite, judged), ("tests", "failures", "errors", "skipped", "time"))
+    return document(map(_test_suite, judged))
 
 
 def _case(name: str, result: CaseResult, text: str, seconds: float = 0, output: str = "") -> Case:

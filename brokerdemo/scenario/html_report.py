@@ -58,7 +58,7 @@ def of_result(result: Result, options: RunOptions | None = None) -> str:
             ]
         ),
         external="bootstrap" in result.environment,
-        thresholds=[*_thresholds(result), *result.skipped_json()],
+        thresholds=[*map(result.threshold_json, result.verdicts), *result.skipped_json()],
         preface=_summary([result], options or RunOptions()),
     )
 
@@ -71,9 +71,9 @@ def of_experiment(results: Sequence[Result], options: RunOptions) -> str:
     recordings = {name: it for name, (result, run) in worst.items() for it in _recordings(result, [run]).values()}
     first = next(iter(recordings), None)
     thresholds = [
-        row | {"metric": f"{result.name}: {row['metric']}", "worst": None}
+        result.threshold_json(verdict) | {"metric": f"{result.name}: {verdict.threshold.name}", "worst": None}
         for result in ours
-        for verdict, row in zip(result.verdicts, _thresholds(result), strict=True)
+        for verdict in result.verdicts
         if verdict.threshold.is_ratio or not verdict.passed
     ]
     return page_with(
@@ -92,10 +92,6 @@ def of_experiment(results: Sequence[Result], options: RunOptions) -> str:
 
 def _status(result: Result) -> str:
     return str(result.verdict) if result.could_not_run and not result.is_interrupted else verdict_word(result)
-
-
-def _thresholds(result: Result) -> list[dict[str, object]]:
-    return [result.threshold_json(verdict) for verdict in result.verdicts]
 
 
 def _messages(result: Result) -> list[str]:

@@ -117,6 +117,8 @@ def verdict_line(result: Result, paint: Paint) -> str:
 
 def verdict_lines(results: Sequence[Result], paint: Paint) -> list[str]:
     """Format the last lines of an experiment: those of the results that have not passed, or else one for all."""
+    if len(results) == 1:
+        return [verdict_line(results[0], paint)]
     ours = [result for result in results if not result.checkout]
     names = ", ".join(dict.fromkeys(result.scenario.name for result in results))
     runs = plural(sum(len(result.measured_runs) for result in results), "run")

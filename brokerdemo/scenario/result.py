@@ -344,9 +344,10 @@ def environment_of_running(scenario: Scenario, status: Status) -> dict[str, Any]
         "session_timeout_ms": status["session_timeout_ms"],
         "certificates": status["certificates"],
     }
-    applied = {**actual, "coordination": 1, "load_per_s": scenario.load_per_s, "seed": scenario.seed}
-    declared = {name: value for name, value in scenario.up_fields.items() if name != "topics"}
-    not_applied = [name for name, value in declared.items() if value != applied.get(name, status.get(name))]
+    servers = len(status["coordination"].get("members", ())) or 1
+    found = {**actual, "coordination": servers, "like_kafka": status.get("like_kafka", False)}
+    declared = {name: it for name, it in scenario.up_fields.items() if name not in ("topics", "load_per_s", "seed")}
+    not_applied = [name for name, value in declared.items() if value != found.get(name)]
     not_applied += [f"topic {it}" for it in scenario.topic_flags if "topics" in scenario.up_fields and it not in topics]
     return {**actual, "topics": topics, "not_applied": not_applied}
 

@@ -38,8 +38,9 @@ def claimed(directories: Sequence[Path], junit: Path | None) -> Iterator[Path | 
             if junit and (has_junit or not junit.exists()):  # it may be a device
                 _lock(junit, junit, stack)
             for directory in directories:
-                _lock(directory / ".lock", directory, stack)
-                stack.callback((directory / ".lock").unlink, missing_ok=True)
+                lock = directory / ".brokerdemo.lock"
+                _lock(lock, directory, stack)
+                stack.callback(lock.unlink, missing_ok=True)
             earlier = {path: path.relative_to(directories[0]) for it in directories for path in _earlier_results(it)}
             aside = _set_aside(earlier, junit if has_junit else None)
         except OSError as error:
@@ -50,12 +51,13 @@ def claimed(directories: Sequence[Path], junit: Path | None) -> Iterator[Path | 
 def _lock(file: Path, place: Path, stack: ExitStack) -> None:
     file.parent.mkdir(mode=0o777 if file == place else 0o700, parents=True, exist_ok=True)
     lock = stack.enter_context(file.open("ab"))
-    with suppress(OSError):  # a network drive may have no locks
-        try:
-            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            what = f"another run is writing its results to {place}"
-            raise ClusterError(Code.CONFLICT, what, "", "give each run its own --out and --junit") from None
+    try:
+        fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        what = f"another run is writing its results to {place}"
+        raise ClusterError(Code.CONFLICT, what, "", "give each run its own --out and --junit") from None
+    except OSError:
+        pass  # a network drive may have no locks
 
 
 def _earlier_results(directory: Path) -> Iterator[Path]:

@@ -12,6 +12,10 @@ def test_the_page_shows_the_commands_of_its_pictures():
     assert [command for command in recipes.COMMANDS.values() if command not in page] == []
 
 
+def test_the_rule_that_the_page_changes_is_in_the_code():
+    assert recipes.RULE_BEFORE in (recipes.DOCS.parent / recipes.RULE_FILE).read_text()
+
+
 def rows_of(checkout):
     (path,) = (checkout.parent / "home" / "runs").glob("*/result.json")
     return json.loads(path.read_text())["results"]
