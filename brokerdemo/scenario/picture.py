@@ -19,7 +19,7 @@ from brokerdemo.scenario.failover_stages import STAGES
 from brokerdemo.scenario.intervals import CONFIDENCE_MIN
 from brokerdemo.scenario.result import Result
 from brokerdemo.scenario.table import MISSING, NOT_ENDED, Row, Table, tables_of, verdict_word
-from brokerdemo.scenario.thresholds import RATIO
+from brokerdemo.scenario.thresholds import RATIO, ThresholdVerdict
 
 FORMATS: Final = ("svg", "png", "pdf")
 _COLOURS: Final = (
@@ -141,24 +141,31 @@ def _draw_limits(axes: Axes, at: int, row: Row, metric: str, reach: float) -> No
 
 
 def _caption(row: Row, table: Table) -> str:
-    """Return the verdict with what it rests on, and the first of the cells, each under its own name."""
+    """Return the verdict with what it rests on, and the first of the other cells, each under its own name."""
+    said = {(it.threshold.name, it.threshold.aggregation) for it in _shown_verdicts(row.result)}
+    names = [(column.name.strip() or table.metric, column.aggregation) for column in table.columns]
     cells = [
-        f"{visible_line(column.name.strip() or table.metric)} {column.aggregation} {cell}"
-        for column, cell in zip(table.columns, row.cells, strict=True)
-        if cell and column.aggregation and (column.name.strip() or column.aggregation == RATIO)
+        visible_line(" ".join([*name, cell]))
+        for name, column, cell in zip(names, table.columns, row.cells, strict=True)
+        if cell and column.aggregation and name not in said and (column.name.strip() or column.aggregation == RATIO)
     ]
-    return "\n".join([*_verdict_lines(row.result, table.metric), *cells[:3]])
+    return "\n".join([*_verdict_lines(row.result), *cells[:3]])
 
 
-def _verdict_lines(result: Result, metric: str) -> list[str]:
-    """Return the verdict, why a run has failed, and the thresholds that have not passed, or else those of `metric`."""
+def _shown_verdicts(result: Result) -> list[ThresholdVerdict]:
+    """Return the thresholds that have not passed, or else all, with ratios first."""
     verdicts = result.verdicts if report.shows_thresholds(result) else []
-    verdicts = [it for it in verdicts if not it.passed] or [it for it in verdicts if it.threshold.metric == metric]
+    return sorted([it for it in verdicts if not it.passed] or verdicts, key=lambda it: not it.threshold.is_ratio)
+
+
+def _verdict_lines(result: Result) -> list[str]:
+    """Return the verdict, why a run has failed, and the thresholds with their values."""
+    verdicts = _shown_verdicts(result)
     reasons = [result.trouble.summary] if result.trouble and result.trouble.phase != "thresholds" else []
     reasons += [result.reasons([verdict]) for verdict in verdicts[:_THRESHOLDS_MAX]]
     reasons += [f"and {len(verdicts) - _THRESHOLDS_MAX} more"] * (len(verdicts) > _THRESHOLDS_MAX)
     texts = [": ".join([verdict_word(result), *reasons[:1]]), *reasons[1:]]
-    return [line for text in texts for line in textwrap.wrap(visible_line(text), _CAPTION_WIDTH, max_lines=4)]
+    return [line for text in texts for line in textwrap.wrap(visible_line(text), _CAPTION_WIDTH, max_lines=5)]
 
 
 def _draw_soaks(figure: Figure, results: Sequence[Result]) -> None:
@@ -167,7 +174,7 @@ def _draw_soaks(figure: Figure, results: Sequence[Result]) -> None:
         soak = result.soak
         assert soak is not None
         axes.set_title(visible_line(result.name), fontweight="bold")
-        axes.set_title("\n".join(_verdict_lines(result, "writable_ms")), loc="right", fontsize=9)
+        axes.set_title("\n".join(_verdict_lines(result)), loc="right", fontsize=9)
         axes.set_xlabel("seconds since the start")
         axes.set_ylabel("wait of a write, ms")
         for kind, colour in zip(GROUPS, cycle(_COLOURS)):

@@ -84,13 +84,14 @@ class _Source(NamedTuple):
             return shown(ratio.value, "", self.thresholds(metric, of_ratio=True)) if ratio else self._no_ratio(metric)
         samples = self.result.samples_of(metric, self.fault_kind)
         missing = self.result.missing_of(metric, self.fault_kind)
-        kind, unended = self.result.scenario.kind_of(metric), self.unended_ms(metric)
+        unended = self.unended_ms(metric)
         if unended and aggregation == "max":
-            return f">{shown(max(*unended, 0, *self.values(metric)), 'ms')}"
+            return f">{shown(max(unended + self.values(metric)), 'ms')}"
         if not samples and unended:
             return f">{shown(min(unended), 'ms')} ({NOT_ENDED})"
         if not samples:
             return MISSING if missing and counts_missing else ""
+        kind = self.result.scenario.kind_of(metric)
         text = shown(aggregate(aggregation, samples, kind), unit_of(aggregation, kind), self.thresholds(metric))
         counts = {NOT_ENDED: len(unended), MISSING: len(missing) - len(unended)}
         lacking = ", ".join(f"{count} {word}" for word, count in counts.items() if count)

@@ -214,6 +214,13 @@ def test_a_declared_ratio_takes_turns_with_the_first_variant_in_pytest(place, co
     assert (result.exit_code, {variant for _, variant in turns}) == (code, variants)
 
 
+def test_scenarios_with_different_metrics_share_a_table(run):
+    other = FILE.format("").replace("mine", "other")
+    Path("mine.py").write_text(FILE.format("metrics={'own': 'rate'}") + other)
+    ran = run("--vary", "slow_ms=0,1")
+    assert (ran.code, ran.lines[-1]) == (0, "MEASURED  mine, other: 24 runs")
+
+
 def test_many_values_of_one_run_give_no_interval(run):
     ran = run("--vary", "outcome=good,many", "--repeat", "1")
     assert "interval" not in ran.out
