@@ -27,7 +27,7 @@ lazy from brokerdemo.observe.fault_report import FaultReport, IncidentReport, St
 lazy from brokerdemo.observe.incident import all_changes, incident_of, rows_of, summarised_changes
 lazy from brokerdemo.observe.model.cluster_model import ClusterModel
 lazy from brokerdemo.observe.statements.measurements import Reports
-lazy from brokerdemo.observe.timeline import Timeline, lines_of, timeline_of, verbose_timeline_of
+lazy from brokerdemo.observe.timeline import Timeline, document_of, lines_of, timeline_of, verbose_timeline_of
 lazy from brokerdemo.observe.waterfall import draw, render_lines
 
 
@@ -163,7 +163,8 @@ def timeline(
     A restart and a fault are one incident if the fault begins during the restart, or if the restart begins before all
     replicas are in sync again. The id of either then shows one report, with a heading such as `stop s1, then f1`. The
     same holds for a removal, a drain and a reassignment. The controller's own moves, and each return of leaders,
-    continue the latest incident: they add to its losses and waits, and leave its heading and its chart unchanged.
+    continue the latest incident: they add to its losses and waits, and leave its heading, its chart and its recovery
+    unchanged. With `--json`, the field `users` is about the whole incident too.
 
     Args:
         FAULT: Without an id, the command shows the incident of the latest fault, and then that of a later restart,
@@ -225,7 +226,7 @@ def _find(name: str, recorded: list[Any] | None, verbose: bool) -> _Found:
         if error.code == Code.NOT_FOUND and (stop := _find_stop(name, recorded, verbose)):
             return stop
         raise
-    return _Found(own["fault"], dict(own), faults, incident, _timeline_of(faults, incident, verbose))
+    return _Found(own["fault"], document_of(own, incident), faults, incident, _timeline_of(faults, incident, verbose))
 
 
 def _timeline_of(reports: Reports, incident: IncidentReport | None, verbose: bool) -> Timeline:
@@ -270,7 +271,9 @@ def _find_stop(name: str, recorded: list[Any] | None, verbose: bool) -> _Found |
         if error.code != Code.NOT_FOUND or re.fullmatch(r"[sm]\d+", name):
             raise
         return None
-    return _Found(report["stop"], dict(report), [], incident, _timeline_of([report], incident, verbose))
+    return _Found(
+        report["stop"], document_of(report, incident), [], incident, _timeline_of([report], incident, verbose)
+    )
 
 
 def _stop_and_incident(
@@ -292,12 +295,7 @@ def _live(fault: str, verbose: bool) -> _Reports:
     client = opt.client()
     own_report = client.call(verbs.timeline(fault=fault))
     reports = of_same_command(own_report, lambda name: client.call(verbs.timeline(fault=name)))
-    incident = kill.live_incident(client, own_report["fault"], verbose=verbose)
-    # The supervisor samples the brokers when it is asked for an incident, but not for a fault's report.
-    for sampled in incident["reports"] if incident else ():
-        if sampled["fault"] == own_report["fault"] and "users" in sampled:
-            own_report["users"] = sampled["users"]
-    return own_report, reports, incident
+    return own_report, reports, kill.live_incident(client, own_report["fault"], verbose=verbose)
 
 
 def _replayed(fault: str, events: list[Any], verbose: bool) -> _Reports:

@@ -9,6 +9,7 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Container
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
 from dataclasses import replace
+from functools import partial
 
 import trio
 
@@ -16,6 +17,7 @@ import coordination
 from brokerdemo.broker import znodes
 from brokerdemo.broker.znode_value import ZnodeValueError
 from brokerdemo.cluster import cluster_state
+from brokerdemo.cluster.config_watch import watch_configs
 from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.processes.broker_processes import LocalBrokers
 from brokerdemo.common.errors import ClusterError, Code
@@ -74,7 +76,10 @@ class CoordinationClient:
             ) as zk:
                 self._zk = zk
                 self._zk_ready.set()
-                await self._follow_session(zk)
+                async with trio.open_nursery() as nursery:
+                    nursery.start_soon(self.in_each_session, partial(watch_configs, log=self._log, source=SOURCE))
+                    await self._follow_session(zk)
+                    nursery.cancel_scope.cancel()
         except* coordination.CoordinationError as group:
             self._zk_error = ClusterError(
                 Code.ENVIRONMENT,
@@ -114,6 +119,20 @@ class CoordinationClient:
             assert self._zk_error is not None
             raise self._zk_error
         return self._zk
+
+    async def in_each_session(self, watch: Callable[[coordination.Client], Awaitable[None]]) -> None:
+        """Run `watch` until cancelled, and again in each new session."""
+        zk = await self.session()
+        while True:
+            since = self._log.last_seq
+            try:
+                await zk.wait_for(coordination.ConnectionState.CONNECTED)
+                await watch(zk)
+            except* coordination.CoordinationError:
+                pass  # the session ended, and its watches with it
+            # The next session is announced by an event.
+            with trio.move_on_after(1):
+                await self._log.wait_change(after=since)
 
     @asynccontextmanager
     async def client(self, what: str) -> AsyncIterator[coordination.Client]:
@@ -272,22 +291,14 @@ class RemoteBrokers:
         watch. `stored` are the brokers in this host's stored data, whose old registrations may outlast a crash.
         """
         self._stored = stored
-        zk = await client.session()
-        log = self._brokers.log
-        while True:
-            since = log.last_seq
-            try:
-                await zk.wait_for(coordination.ConnectionState.CONNECTED)
-                async with trio.open_nursery() as nursery:
-                    nursery.start_soon(self._workers, zk)
-                    await self._has_joined.wait()
-                    nursery.start_soon(self._master, zk)
-                    nursery.start_soon(self._children, zk, znodes.TOPICS, self._topic)
-            except* coordination.CoordinationError:
-                pass  # the session ended, and its watches with it
-            # The next session is announced by an event.
-            with trio.move_on_after(1):
-                await log.wait_change(after=since)
+        await client.in_each_session(self._watch)
+
+    async def _watch(self, zk: coordination.Client) -> None:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._workers, zk)
+            await self._has_joined.wait()
+            nursery.start_soon(self._master, zk)
+            nursery.start_soon(self._children, zk, znodes.TOPICS, self._topic)
 
     async def _master(self, zk: coordination.Client) -> None:
         async with zk.watch_data(znodes.MASTER) as changes:

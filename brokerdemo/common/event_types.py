@@ -536,6 +536,8 @@ class ZnodesRead(Attributable):
     """The registrations, as `[broker, broker epoch, host, port]`. The epoch is null if the registration is gone."""
     partitions: NotRequired[dict[str, PartitionStatus | None]]
     """Null for a partition that does not exist."""
+    configs: NotRequired[dict[str, dict[str, str]]]
+    """All settings in a znode under `/config`, by its path. There are none if it is deleted or unreadable."""
 
 
 class BrokersSampled(Attributable, Sample):

@@ -8,6 +8,7 @@ from brokerdemo.common import event_types as ev
 from brokerdemo.common.durations import NS_PER_MS
 from brokerdemo.common.event_types import BaseEvent, is_a
 from brokerdemo.common.events import is_internal
+from brokerdemo.dashboard.outcome import Outcome
 from brokerdemo.dashboard.restarts import RestartProgress
 from brokerdemo.faults.kinds import Cut, kind_of
 from brokerdemo.observe.fault_chart import roles_of
@@ -91,11 +92,17 @@ def is_restart(reports: Reports) -> bool:
 
 
 def captions_of(
-    reports: Reports, events: Sequence[BaseEvent], history: Sequence[Entry], state: State, has_writers: bool
+    reports: Reports,
+    outcome: Outcome,
+    events: Sequence[BaseEvent],
+    history: Sequence[Entry],
+    state: State,
+    has_writers: bool,
 ) -> dict[int, list[Caption]]:
     """Return the captions for the events of a replay, by the `id` of the event. `history` has their changes.
 
-    `has_writers` is True if a user's producer was writing when the command began.
+    The `reports` are those of the replay's command, and the `outcome` is that of its incident. `has_writers` is True if
+    a user's producer was writing when the command began.
     """
     faults = faults_among(reports)
     changes = [change for change in observed_in(history, state) if change.evidence["t_ns"] >= reports[0]["t_ns"]]
@@ -105,26 +112,26 @@ def captions_of(
         *([(events[0], opening(faults))] if faults else []),
         *_of_changes(faults, changes, state),
         *_timers(events, state),
-        *_checks(faults, events),
+        *_checks(faults, outcome, events),
         *_first_ack(faults, events),
         *_losses(events),
     ]
-    if has_writers or answers.gaps(reports):  # the prober is then mentioned only if it has lost records
+    if has_writers or outcome.gaps:  # the prober is then mentioned only if it has lost records
         selected = [pair for pair in selected if not _is_prober_without_loss(pair[1])]
-    if answers.gaps(reports):
-        selected += _final_answers(reports, events)
+    if outcome.gaps:
+        selected += _at_the_end(outcome, events)
     if is_restart(reports):  # its own steps stand for the elections and the changes of the ISR
         selected = [pair for pair in selected if t.variant_of(pair[1]) in _SHOWN_IN_RESTART]
     position = {id(event): number for number, event in enumerate(events)}
     captions: dict[int, list[Caption]] = {}
     shown: set[object] = set()
-    written = answers.written_partitions(reports)
+    written = set(answers.users_of(outcome.reports)["written"])
     for event, statement in sorted(selected, key=lambda pair: position[id(pair[0])]):
         kind = t.variant_of(statement)
         is_repeated = kind in shown and isinstance(statement, _FREQUENT)
         shown.add(kind)
         label, stands_s = ("", GLANCE_S) if is_repeated else (_LABELS.get(kind, ""), READING_S)
-        title, detail = title_of(statement, written), _detail(statement, faults)
+        title, detail = title_of(statement, written), _detail(statement, faults, outcome)
         if isinstance(statement, t.RecordsGivenUp):  # its list of offsets is too long for a title
             title, detail = "Records are given up.", title
         captions.setdefault(id(event), []).append(Caption(statement, title, detail, label, stands_s))
@@ -139,38 +146,43 @@ def _losses(events: Sequence[BaseEvent]) -> Iterator[_Captioned]:
             yield event, answers.total_of(lost for earlier in losses[:number] for lost in earlier["records"])
 
 
-def _final_answers(reports: Reports, events: Sequence[BaseEvent]) -> Iterator[_Captioned]:
-    """Yield the longest outage, wait and silence, and the losses, at the first sample at which all are final.
+def final_answers(outcome: Outcome) -> list[t.Statement]:
+    """Return the longest outage, wait and silence, and the losses.
 
     An answer "so far" has no caption, because it would be outdated by the time that the replay gets to it.
     """
-    gap, lost = answers.gaps(reports)[0], answers.loss(reports)
-    ends_ns = [event["t_ns"] for event in events if is_a(event, ev.RecordsLost)]
-    for report in reports:
-        outages = report["users"]["outages"].values()
-        ends_ns += (report["t_ns"] + round((outage["began_ms"] + outage["ms"]) * NS_PER_MS) for outage in outages)
+    if not outcome.gaps:  # the prober's check stands for them
+        return [outcome.probed] if outcome.probed else []
+    outages = answers.partitions_out(outcome.reports)[:1]
+    silences = (each for each in answers.answers(outcome.reports) if isinstance(each, t.ProducerSilent))
+    return [
+        *(outage for outage in outages if not outage.is_ongoing and not outage.is_after_fault),
+        *(gap for gap in outcome.gaps[:1] if not gap.is_ongoing),
+        *[silence for silence in silences if silence.state == "ended"][:1],
+        *(loss for loss in [outcome.loss] if loss is not None and loss is not t.NoLoss.SO_FAR),
+    ]
+
+
+def _at_the_end(outcome: Outcome, events: Sequence[BaseEvent]) -> Iterator[_Captioned]:
+    """Yield the `final_answers` at the first sample after all that a replay has of the incident's harm and moves."""
+    ends_ns = [event["t_ns"] for event in events if is_a(event, ev.RecordsLost | ev.MoveEnded)]
+    samples = [event for event in events if is_a(event, ev.BrokersSampled)]
+    ends_ns += [sample["t_ns"] for sample in samples if _has_gap(sample, outcome.gaps[0])][:1]
+    for outage in answers.users_of(outcome.reports)["outages"].values():
+        ends_ns.append(round((outage["began_ms"] + outage["ms"]) * NS_PER_MS))
     final_ns = max(ends_ns, default=0)
-    later = (event for event in events if is_a(event, ev.BrokersSampled) and event["t_ns"] >= final_ns)
     # Without such a sample they come last, but before a fault that overlaps.
     last = next((event for event in reversed(events) if not is_a(event, ev.FaultInjected)), events[-1])
     if last["t_ns"] + BURST_NS < final_ns:
         return  # the replay ends with the next fault, and the outage goes on in the replay of that one
-    event = next((sample for sample in later if _has_gap(sample, gap)), last)
-    longest = answers.partitions_out(reports)[:1]
-    yield from ((event, outage) for outage in longest if not outage.is_ongoing and not outage.is_after_fault)
-    if not gap.is_ongoing:
-        yield event, gap
-    silences = (answer for answer in answers.answers(reports) if isinstance(answer, t.ProducerSilent))
-    if ended := next((silence for silence in silences if silence.state == "ended"), None):
-        yield event, ended
-    if lost is not None and lost is not t.NoLoss.SO_FAR:
-        yield event, lost
+    event = next((sample for sample in samples if sample["t_ns"] >= final_ns), last)
+    yield from ((event, answer) for answer in final_answers(outcome))
 
 
 def _has_gap(sample: ev.BrokersSampled, gap: t.ProducerGap) -> bool:
     """Return True if this sample already shows the producer's gap at its final length."""
-    producer = sample["producers"].get(gap.producer)
-    return producer is not None and (sampled := producer["longest_gap"]) is not None and sampled["ms"] == gap.ms
+    delays = sample["producers"][gap.producer].get("delays", {}) if gap.producer in sample["producers"] else {}
+    return any(each["wait"] and each["wait"]["ms"] == gap.ms for each in delays.values())
 
 
 def _is_prober_without_loss(statement: t.Statement) -> bool:
@@ -293,19 +305,22 @@ def _timers(events: Sequence[BaseEvent], state: State) -> Iterator[_Captioned]:
             yield event, t.MovesDue(event["broker"], in_ms, is_lost=True, is_removed=event["broker"] in state.removed)
 
 
-def _checks(reports: Sequence[FaultReport], events: Sequence[BaseEvent]) -> Iterator[_Captioned]:
-    """Yield each client's check of these faults, and those checks of the prober that have a new outcome."""
+def _checks(reports: Sequence[FaultReport], outcome: Outcome, events: Sequence[BaseEvent]) -> Iterator[_Captioned]:
+    """Yield each client's check of these faults, and those checks of the prober that have a new result."""
     own = {report["fault"] for report in reports}
     previous: tuple[int, bool] | None = None
+    last = outcome.probed and outcome.probed.check
     for event in (event for event in events if event.get("fault") in own):
         ms = (event["t_ns"] - reports[0]["t_ns"]) / NS_PER_MS
         if is_a(event, ev.ClientChecked):
             yield event, t.RecordsChecked(ms, event["acked"], event["lost"], acks=event["acks"])
         elif is_a(event, ev.RecordsChecked):
-            outcome = event["lost"], bool(event["unreadable"])
-            if outcome != previous:
-                yield event, t.RecordsChecked(ms, event["acked"], event["lost"], event["unreadable"])
-            previous = outcome
+            check = t.RecordsChecked(ms, event["acked"], event["lost"], event["unreadable"])
+            result = check.lost, bool(check.unreadable)
+            if result != previous:
+                # The prober checks again after a heal or a further fault. If it confirms the result, its figures count.
+                yield event, last if last and result == (last.lost, False) and not last.unreadable else check
+            previous = result
 
 
 def _first_ack(reports: Sequence[FaultReport], events: Sequence[BaseEvent]) -> Iterator[_Captioned]:
@@ -321,7 +336,7 @@ def _first_ack(reports: Sequence[FaultReport], events: Sequence[BaseEvent]) -> I
         yield acks[-1], t.FirstAck(acked_ms)
 
 
-def _detail(statement: t.Statement, reports: Sequence[FaultReport]) -> str:
+def _detail(statement: t.Statement, reports: Sequence[FaultReport], outcome: Outcome) -> str:
     """Return the line below a caption's title: a related fact if there is one, and else the explanation of its term."""
     related: t.Statement | None = None
     match statement:
@@ -331,5 +346,5 @@ def _detail(statement: t.Statement, reports: Sequence[FaultReport]) -> str:
             methods = (measurements.detection(report) for report in reports if report["target"] in processes)
             related = next(filter(None, methods), None)
         case t.RecordsChecked(acks=None):
-            related = measurements.longest_wait(reports)
+            related = outcome.prober_wait
     return explain(statement) if related is None else sentence(say(related))

@@ -9,6 +9,7 @@ from brokerdemo.cluster.replies import Status
 from brokerdemo.cluster.status_model import as_model
 from brokerdemo.common.durations import NS_PER_MS
 from brokerdemo.common.plurals import plural
+from brokerdemo.common.suggestions import suggest
 from brokerdemo.dashboard.captions import title_of
 from brokerdemo.dashboard.page_state import Values, named
 from brokerdemo.dashboard.restarts import RestartProgress
@@ -33,10 +34,10 @@ _PRECEDENCE: Final = (
 )
 """What can be the title while all partitions take writes."""
 _NOT_UP: Final = {
-    None: ("There is no cluster.", "Start one: brokerdemo up"),
+    None: ("There is no cluster.", "Start one: {up}"),
     "starting": ("The cluster starts.", ""),
     "stopping": ("The cluster stops.", ""),
-    "stopped": ("The cluster is stopped.", "Start it again: brokerdemo up. This page reconnects by itself."),
+    "stopped": ("The cluster is stopped.", "Start it again: {up}. This page reconnects by itself."),
 }
 
 
@@ -60,7 +61,7 @@ def headline(
     state = values.get("cluster", {}).get("state")
     if state != "up" or status is None:
         title, detail = _NOT_UP.get(state, ("Waiting for the cluster's status.", ""))
-        return {"title": title, "detail": detail, "more": []}
+        return {"title": title, "detail": detail.format(up=suggest("up")), "more": []}
     subject, troubles = select(values, status, current, restart)
     problems = [*_lines(troubles), *status.get("stalls", ()), *map(str.strip, health.orphan_lines(status)[1:])]
     if isinstance(subject, RestartProgress):

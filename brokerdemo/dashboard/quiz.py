@@ -6,13 +6,12 @@ from itertools import pairwise
 from typing import Any, Final
 
 from brokerdemo.common.durations import readable_ms
+from brokerdemo.dashboard.outcome import Outcome
 from brokerdemo.dashboard.replay import Start
 from brokerdemo.dashboard.traffic import has_writers
 from brokerdemo.faults.kinds import PowerCut, kind_of
 from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.observe.model.state import State
-from brokerdemo.observe.statements import measurements
-from brokerdemo.observe.statements.answers import gaps, loss
 from brokerdemo.observe.statements.types import NoLoss, RecordsChecked, RecordsLost
 
 _DETECTED: Final = {
@@ -26,25 +25,26 @@ _DETECTED: Final = {
 _FEW: Final = 100
 
 
-def questions(reports: Sequence[FaultReport], start: Start) -> list[dict[str, Any]]:
+def questions(reports: Sequence[FaultReport], outcome: Outcome, start: Start) -> list[dict[str, Any]]:
     """Return multiple-choice questions for a class to answer before a fault is replayed.
 
     Each has the text `ask`, the `answers`, the index `truth` of the correct answer (None if it is not known yet), and
-    the actual outcome `was`. They are about the prober unless a user's producer was writing at the `start`.
+    what it `was`, or was so far. They are about the prober unless a user's producer was writing at the `start`.
     """
     # Of the faults of one command, ask about one that has caused a failover.
     report = next((report for report in reports if report["detected_by"]), reports[0])
     quiz = [_who_leads(report, start.state) or _who_notices(report)]
     if has_writers(start.sampled.values):
-        gap_ms = next((None if gap.is_ongoing else gap.ms for gap in gaps(reports)), None)
-        quiz.append(_how_long("How long does a producer wait for an acknowledgement, at most?", report, gap_ms))
-        quiz.append(_how_many("the producers'", loss(reports)))
+        gap_ms = next((None if gap.is_ongoing else gap.ms for gap in outcome.gaps), None)
+        how_long = _how_long("How long does a producer wait for an acknowledgement, at most?", report, gap_ms)
+        open_until_moves: dict[str, Any] = {"truth": None} if outcome.awaits_moves else {}
+        quiz += [how_long | open_until_moves, _how_many("the producers'", outcome.loss) | open_until_moves]
     else:
-        wait = measurements.longest_wait(reports)
+        wait = outcome.prober_wait
         wait_ms = wait.ms if wait and not wait.is_waiting else None
         quiz.append(_how_long("How long does the prober wait, at most?", report, wait_ms))
         if report["conditions"] and report["conditions"].get("writes_per_s"):
-            quiz.append(_how_many("the prober's", measurements.records(reports)))
+            quiz.append(_how_many("the prober's", outcome.probed and outcome.probed.check))
     return quiz
 
 

@@ -21,16 +21,17 @@ from brokerdemo.common.durations import NS_PER_S
 from brokerdemo.common.event_types import BaseEvent, is_a, is_prober_exit
 from brokerdemo.common.internal_topics import PROBER_TOPIC
 from brokerdemo.common.samples import ProducerSample
+from brokerdemo.dashboard.outcome import Outcome
 from brokerdemo.dashboard.page_state import page_ms
-from brokerdemo.dashboard.replay import Frame, Start, frames_of, steps
+from brokerdemo.dashboard.replay import Start, frames_of, steps
 from brokerdemo.dashboard.traffic import update_delays
 from brokerdemo.observe.fault_report import MemberReport
 from brokerdemo.observe.model.cluster_model import ClusterModel
 from brokerdemo.observe.model.fault import Fault
 from brokerdemo.observe.model.stop import Stop
 from brokerdemo.observe.model.users import IncidentFacts
-from brokerdemo.observe.statements import answers, measurements
 from brokerdemo.observe.statements import types as t
+from brokerdemo.observe.timeline import id_of
 
 EVENTS_MAX: Final = 5_000
 OUTCOME_WITHIN_NS: Final = 2 * NS_PER_S
@@ -65,6 +66,12 @@ class Record:
         """True if the replay can be played. No event says whether a rolling restart goes on with another broker."""
         return self.is_followed or (self.complete_ns is not None and (bool(self._faults) or self.first.over_ns < inf))
 
+    @property
+    def is_growing(self) -> bool:
+        """True if events are still added."""
+        is_late = self._over_ns is not None and self._model.now_ns > self._over_ns + OUTCOME_WITHIN_NS
+        return not self.is_followed and not is_late
+
     def _is_own(self, event: BaseEvent) -> bool:
         return any(member.id in (event.get("fault"), event.get("stop")) for member in self.members)
 
@@ -76,8 +83,7 @@ class Record:
             if is_a(event, ev.FaultInjected) and self._model.incident is self.first.incident:
                 self._events.append(event)  # the last caption names the fault that overlaps
 
-        is_late = self._over_ns is not None and event["t_ns"] > self._over_ns + OUTCOME_WITHIN_NS
-        is_growing = not self.is_followed and (not is_late or (is_own and is_a(event, ev.StopBegan)))
+        is_growing = self.is_growing or (not self.is_followed and is_own and is_a(event, ev.StopBegan))
         # A check can find a loss long after the failover, so it is added even to a replay that has ended or is full.
         is_check = is_own and is_a(event, ev.RecordsChecked | ev.ClientChecked)
         if is_check or (is_growing and len(self._events) < EVENTS_MAX):
@@ -122,28 +128,26 @@ class Record:
         awaited = [fault for fault in faults if fault.detected_by or not fault.kind.affects_link_or_disk]
         return all(fault.settled for fault in awaited or faults)
 
-    def reports(
-        self, now_ns: int = 0, producers: Mapping[str, ProducerSample] | None = None, facts: IncidentFacts | None = None
-    ) -> list[MemberReport]:
-        """Return the members' reports as of the latest event, or of a later live sample at `now_ns`."""
-        model, now_ns = self._model, max(now_ns, self._model.now_ns)
+    def reports(self, now_ns: int, producers: Mapping[str, ProducerSample], facts: IncidentFacts) -> list[MemberReport]:
+        """Return the members' reports as of `now_ns`, with the waits of the `producers` in a live sample."""
+        model = self._model
         reports: list[MemberReport] = [
             model.report(member, now_ns, facts)
             if isinstance(member, Fault)
             else model.stop_report(member, now_ns, facts)
             for member in self.members
         ]
-        for users in answers.users_of(reports):
-            update_delays(users, self.first.id, producers or {})
+        for users in (report["users"] for report in reports if "users" in report):
+            update_delays(users, self.first.id, producers)
         return reports
 
-    def frames(self) -> list[Frame]:
-        return list(frames_of(self._faults, self.reports(), self.start, self._events))
-
-    def replay(self) -> dict[str, Any]:
-        """Return the replay as JSON for the page."""
+    def replay(self, outcome: Outcome) -> dict[str, Any]:
+        """Return the replay as JSON for the page, given the outcome of its incident."""
         checks = [event for event in self._events if is_a(event, ev.RecordsChecked) and self._is_own(event)]
-        frames, wait = self.frames(), measurements.longest_wait(self.reports())
+        own = {member.id for member in self.members}
+        reports = [report for report in outcome.reports if id_of(report) in own]
+        frames = list(frames_of(self._faults, reports, outcome, self.start, self._events))
+        wait = outcome.prober_wait if checks else None
         gaps = (frame for frame in frames if frame.caption and isinstance(frame.caption.statement, t.ProducerGap))
         return {
             "t0_ms": page_ms(self.first.t0_ns),

@@ -7,22 +7,29 @@ import html
 import json
 import re
 from collections.abc import Iterable, Mapping, Sequence
+from itertools import chain
 from pathlib import Path
 from typing import Any, Final, cast
+from weakref import WeakKeyDictionary
 
 from brokerdemo.common.durations import NS_PER_S
 from brokerdemo.common.event_types import BaseEvent, BrokersSampled, FaultInjected, StopBegan, is_a, is_evidence
 from brokerdemo.common.events import JSON
+from brokerdemo.common.moments import STALL_NS
 from brokerdemo.common.samples import ProducerSample
 from brokerdemo.common.visible_text import visible_line
+from brokerdemo.dashboard.outcome import Outcome, outcome_of
 from brokerdemo.dashboard.page_state import PageState, Values
 from brokerdemo.dashboard.reactions import Reactions
 from brokerdemo.dashboard.record import Record
-from brokerdemo.dashboard.replay import Frame, Start
+from brokerdemo.dashboard.replay import Start
 from brokerdemo.dashboard.sample_values import Letters, SampleValues
 from brokerdemo.dashboard.summaries import incident_summary, row_of
 from brokerdemo.faults.kinds import is_znode_deletion
 from brokerdemo.observe.model.cluster_model import ClusterModel, Update
+from brokerdemo.observe.model.incident import Incident
+from brokerdemo.observe.model.outages import LATE_NS
+from brokerdemo.observe.model.remedies import timers
 from brokerdemo.observe.model.state import State
 from brokerdemo.observe.model.users import IncidentFacts
 from brokerdemo.observe.statements.conditions import grouped
@@ -46,6 +53,8 @@ class Recording:
         """Those that are not followed yet. An event goes only to these and to the one that it names."""
         self._outdated: set[Record] = set()
         self._summaries: Values = {}
+        self._outcomes: WeakKeyDictionary[Record, Outcome] = WeakKeyDictionary()
+        """What the `summaries` were derived from. A replay has the same figures."""
         for event in cast("Iterable[BaseEvent]", events):
             self.reactions.apply(event, self._apply(event).changes)
         self.page = PageState(self.model.state)
@@ -71,6 +80,7 @@ class Recording:
         if beginning:
             self._open.append(record := Record(model, *beginning))
             self._records[record.first.id] = record
+            self._outdated.add(record)
             if len(self._records) > RECORDS_MAX:
                 del self._records[next(iter(self._records))]
         self._outdated.update(self._find(*update.touched, *(stop.id for stop in update.stops)))
@@ -122,13 +132,24 @@ class Recording:
                 keys = [f"incident {first.id}", *(f"fault {record.first.id}" for record in records)]
                 self._summaries |= {key: known[key] for key in keys}
                 continue
-            facts = IncidentFacts(first.incident, self.model.state)
-            commands = {record: record.reports(self._polled_ns, self._polled, facts) for record in records}
+            facts, now_ns = IncidentFacts(first.incident, self.model.state), max(self._polled_ns, self.model.now_ns)
+            commands = {record: record.reports(now_ns, self._polled, facts) for record in records}
+            reports = sorted(chain.from_iterable(commands.values()), key=lambda report: report["t_ns"])
+            outcome = outcome_of(reports, awaits_moves=self._awaits_moves(first.incident, now_ns))
+            self._outcomes |= dict.fromkeys(records, outcome)
             losses = self.model.state.losses.latest
             found = (lost for t_ns, lost in losses if first.t0_ns <= t_ns < first.incident.next_ns)
-            self._summaries[f"incident {first.id}"] = incident_summary(commands, found)
-            self._summaries |= {f"fault {record.first.id}": row_of(record, own) for record, own in commands.items()}
+            self._summaries[f"incident {first.id}"] = incident_summary(commands, outcome, found)
+            for record, own in commands.items():
+                self._summaries[f"fault {record.first.id}"] = row_of(record, own, outcome)
         return self._summaries
+
+    def _awaits_moves(self, incident: Incident, now_ns: int) -> bool:
+        """Return True if a sequel is due or under way. A producer notices its end only with its next write."""
+        if incident is not self.model.incident or self.model.state.phase == "stopping":
+            return False
+        is_moving = any(member.is_sequel and member.over_ns + STALL_NS > now_ns for member in incident)
+        return is_moving or bool(timers(self.model.state, now_ns - LATE_NS))  # a move is recognised a moment late
 
     def keep_only(self, *members: str) -> None:
         """Drop all but the incidents of these faults and stops. Call this only after the last event."""
@@ -138,15 +159,12 @@ class Recording:
 
     def replay(self, member: str) -> dict[str, Any] | None:
         """Return the replay of a fault or a stop as JSON for the page, or None if it is unknown."""
-        return next((record.replay() for record in self._find(member)), None)
-
-    def frames(self, name: str) -> list[Frame]:
-        """Return the frames of a replay, whose captions have their statements."""
-        return self._records[name].frames()
+        self.summaries()
+        return next((record.replay(self._outcomes[record]) for record in self._find(member)), None)
 
     def replays(self) -> Mapping[str, Any]:
         """Return all replays by id, for a report."""
-        return {name: record.replay() for name, record in self._records.items()}
+        return {name: self.replay(name) for name in self._records}
 
 
 def _record_id(injected: FaultInjected) -> str:

@@ -16,6 +16,7 @@ from brokerdemo.common.event_types import BaseEvent, is_a, is_evidence
 from brokerdemo.common.events import partition_of
 from brokerdemo.common.topic_partition import TopicPartition
 from brokerdemo.dashboard.captions import READING_S, Caption, captions_of, is_restart, title_of
+from brokerdemo.dashboard.outcome import Outcome
 from brokerdemo.dashboard.page_state import PageState, Values
 from brokerdemo.dashboard.reactions import Reactions
 from brokerdemo.dashboard.restarts import RestartProgress, Restarts, Step, progress_of
@@ -80,7 +81,9 @@ class Start(NamedTuple):
         return PageState(self.state).values | self.sampled.values | Reactions(self.state, self.restarts).values
 
 
-def frames_of(faults: Sequence[Fault], reports: Reports, start: Start, events: Iterable[BaseEvent]) -> Iterator[Frame]:
+def frames_of(
+    faults: Sequence[Fault], reports: Reports, outcome: Outcome, start: Start, events: Iterable[BaseEvent]
+) -> Iterator[Frame]:
     """Yield the frames of a command's replay. Its events are applied to copies of the state and the sample."""
     state, sampled, traffic = start.state.copy(), start.sampled.copy(), Traffic()
     page, outages, reactions = PageState(state), Outages(state), Reactions(state, start.restarts)
@@ -101,7 +104,7 @@ def frames_of(faults: Sequence[Fault], reports: Reports, start: Start, events: I
         frames.append(Frame(t_ns, event, changes, is_expiring, progress_of(reactions.restarts)))
 
     has_had_writers = has_writers(start.sampled.values)
-    captions = captions_of(reports, [frame.event for frame in frames], history, state, has_had_writers)
+    captions = captions_of(reports, outcome, [frame.event for frame in frames], history, state, has_had_writers)
     added = _restart_steps(frames) if is_restart(reports) else _key_moments(conditions)
     for event_id, caption in added.items():
         captions.setdefault(event_id, []).insert(0, caption)

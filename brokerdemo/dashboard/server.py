@@ -39,6 +39,7 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.common.suggestions import suggest
 from brokerdemo.dashboard import tickets
 from brokerdemo.dashboard.feed import Feed
 from brokerdemo.dashboard.recording import PAGE, page_with
@@ -146,8 +147,11 @@ class _Routes:
                 name, arguments = COMMANDS[verb]
                 await self._feed.client.call(name, targets=target, **arguments)
         except ClusterError as error:
+            # No button waits for a recovery. The broker runs, and the headline says why it is not in sync yet.
+            if error.code == Code.TIMED_OUT and error.result and error.result.get("restarted"):
+                return JSONResponse({})
             if not await self._feed.is_up():  # the error would only name the control socket
-                return _error(409, "the cluster is not running", "brokerdemo up")
+                return _error(409, "the cluster is not running", suggest("up"))
             return _error(409, error.what, error.do)
         return JSONResponse({})
 

@@ -3,7 +3,7 @@
     fault ID      the row of a command in the list: a stop, or one or more faults
     incident ID   the losses, the answers and the table that its members share
 
-Both have the id of their first member.
+Both have the id of their first member. A row has its own moments, but all waits and losses are those of the `Outcome`.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -15,7 +15,8 @@ from brokerdemo.common.event_types import Lost
 from brokerdemo.common.moments import REPLICATED, SERVING, WRITABLE
 from brokerdemo.common.plurals import some
 from brokerdemo.common.process_names import processes_name
-from brokerdemo.dashboard.captions import is_restart, opening, title_of
+from brokerdemo.dashboard.captions import final_answers, is_restart, opening, title_of
+from brokerdemo.dashboard.outcome import Outcome
 from brokerdemo.dashboard.page_state import Values, page_ms
 from brokerdemo.dashboard.quiz import questions
 from brokerdemo.dashboard.record import Record
@@ -48,7 +49,7 @@ _ANSWERS: Final = (t.RecordsLost, t.NoLoss, t.PartitionsOut, t.ProducerGap, t.Pr
 """The results of `timeline` that the line below the grid has, the most important first."""
 
 
-def row_of(record: Record, reports: Reports) -> Values:
+def row_of(record: Record, reports: Reports, outcome: Outcome) -> Values:
     """Return the value `fault ID`. The page plays the first `automatic_ms` of its replay by itself, if it has those."""
     row: Values = {
         "name": _name(reports),
@@ -59,49 +60,46 @@ def row_of(record: Record, reports: Reports) -> Values:
         "is_sequel": record.first.is_sequel,
     }
     if faults := faults_among(reports):
-        return row | _of_faults(record, faults)
+        return row | _of_faults(record, faults, outcome)
     replicated, is_over = measurements.replicated(reports), record.first.over_ns < inf
     done_ms = replicated and replicated.ms
     has_moment = replicated and reports[0].get("action") not in RETURNING  # the table has it for each of these brokers
+    progress = f"done in {readable_ms(done_ms)}" if done_ms else "done" if is_over else "under way"
     return row | {
-        "outcome": f"done in {readable_ms(done_ms)}" if done_ms else "done" if is_over else "under way",
+        "outcome": reports[0].get("outcome", progress),
         "moments": [(REPLICATED, _when(done_ms))] if has_moment else [],
         "automatic_ms": is_restart(reports) and done_ms,  # other stops are slow enough to watch
     }
 
 
-def _of_faults(record: Record, reports: Sequence[FaultReport]) -> Values:
+def _of_faults(record: Record, reports: Sequence[FaultReport], outcome: Outcome) -> Values:
     """Return the fields of a row that only faults have, because a stop has no failover."""
     overlapping = [member.id for member in record.first.incident[-NAMED_FAULTS_MAX:] if isinstance(member, Fault)]
     recovery = measurements.recovery(reports, overlapping)
-    outcome = _OUTCOMES.get(recovery.verdict) or readable_ms(recovery.ms or 0)
+    took = _OUTCOMES.get(recovery.verdict) or readable_ms(recovery.ms or 0)
     writable_ms = None if recovery.verdict in _OUTCOMES else recovery.ms
     ends_ms = {stage: measurements.stage_ms(reports, stage) or 0 for stage in STAGES}
     moves = [report["replica_moves"] for report in reports if report["replica_moves"]]
-    is_scheduled = any(move["is_scheduled"] for move in moves)
-    is_moving = any(move["started_ms"] and not move["finished_ms"] for move in moves)
-    has_moves_ahead = is_scheduled or is_moving
     return {
         "happened": title_of(opening(reports)),
         "target": reports[0]["target"],
-        "outcome": outcome,
-        "verdict": {"title": title_of(recovery), "detail": _detail(reports, recovery)},
-        "moments": _moments(reports, recovery, outcome) if "moments" in reports[0] else [],
+        "outcome": took,
+        "verdict": {"title": title_of(recovery), "detail": _detail(reports, recovery, outcome)},
+        "moments": _moments(reports, recovery, took) if "moments" in reports[0] else [],
         "detected_ms": ends_ms["detected"],
         "recovered_ms": max(*ends_ms.values(), writable_ms or 0),
         "automatic_ms": _automatic_ms(record, reports),
         # The replay goes on with the moves of a lost broker's replicas.
         "moved_ms": max((move["finished_ms"] or move["started_ms"] or 0 for move in moves), default=0),
-        "awaits_moves": has_moves_ahead and not record.is_followed,
-        "questions": questions(reports, record.start),
+        "awaits_moves": outcome.awaits_moves and record.is_growing,
+        "questions": questions(reports, outcome, record.start),
     }
 
 
-def _detail(reports: Sequence[FaultReport], recovery: t.Recovery) -> str:
+def _detail(reports: Sequence[FaultReport], recovery: t.Recovery, outcome: Outcome) -> str:
     """Return the line below the verdict: what a recovery still waits for, or else how long a client has waited."""
     obstacles = measurements.pending(reports) if recovery.ms is None else ()
-    related = [*obstacles, *answers.gaps(reports)]
-    statement = related[0] if related else measurements.longest_wait(reports)
+    statement = next(iter([*obstacles, *outcome.gaps]), outcome.prober_wait)
     return as_sentence(statement) if statement else ""
 
 
@@ -146,13 +144,13 @@ def _moments(reports: Sequence[FaultReport], recovery: t.Recovery, outcome: str)
     return moments
 
 
-def incident_summary(commands: Mapping[Record, Reports], found: Iterable[Lost]) -> Values:
+def incident_summary(commands: Mapping[Record, Reports], outcome: Outcome, found: Iterable[Lost]) -> Values:
     """Return the value `incident ID`, given its commands with their reports, and the losses until the next incident."""
-    reports = [report for own in commands.values() for report in own]
+    reports, gaps = outcome.reports, outcome.gaps
     stops = [report for report in reports if "stop" in report]
     shown = timeline_of(reports, {"reports": faults_among(reports), "stops": stops, "changes": [], "is_complete": True})
-    lost = _ranges(reports, found)
-    total, gaps = answers.total_of(lost.values()), answers.gaps(reports)
+    lost = answers.distinct([*found, *answers.users_of(reports)["lost"]])
+    total = answers.total_of(lost.values())
     # The total includes what the other two say about users' partitions.
     of_users = [total] if lost else [measurements.given_up(reports), *(record.client_check for record in commands)]
     losses = [loss for loss in (*of_users, measurements.records(reports)) if loss and _is_alarming(loss)]
@@ -165,6 +163,8 @@ def incident_summary(commands: Mapping[Record, Reports], found: Iterable[Lost]) 
         "name": ", then ".join(names[:2]) + (f" and {len(names) - 2} more" if names[2:] else ""),
         "t_ms": page_ms(reports[0]["t_ns"]),
         "answers": _answer_line(results, has_writers=bool(gaps)),
+        # The page loads an open replay again when these change.
+        "captioned": [*map(say, final_answers(outcome))],
         "waits": {gap.producer: say(gap) for gap in gaps},
         "table": cells(rows, most_topics=1) if rows else None,
         "harm": "; ".join(map(say, losses)),
@@ -184,12 +184,6 @@ def _answer_line(results: Sequence[t.Statement], *, has_writers: bool) -> list[t
     return [(as_sentence(answer), role_of(answer)) for answer in (*worst, *others)]
 
 
-def _ranges(reports: Reports, more: Iterable[Lost] = ()) -> dict[object, Lost]:
-    """Return each range of lost offsets once, because overlapping members report the same ones."""
-    lost = [*more, *(loss for users in answers.users_of(reports) for loss in users["lost"])]
-    return {(loss["partition"], loss["first"], loss["last"]): loss for loss in lost}
-
-
 def _is_alarming(loss: t.Statement) -> bool:
     """Return True if a statement says that acknowledged records are lost. Records that were not read back are not."""
     return bool(loss.lost and not loss.unreadable) if isinstance(loss, t.RecordsChecked) else True
@@ -200,7 +194,7 @@ def _lost_by(commands: Mapping[Record, Reports]) -> dict[str, str]:
     counts: dict[str, str] = {}
     later: dict[object, Lost] = {}
     for record, reports in reversed([*commands.items()]):
-        lost = _ranges(reports)
+        lost = answers.distinct(answers.users_of(reports)["lost"])
         own = answers.total_of(lost[key] for key in lost.keys() - later.keys())
         checks = [*filter(_is_alarming, filter(None, [record.client_check, measurements.records(reports)]))]
         if own.records or (checks and not lost):

@@ -237,7 +237,7 @@ def _about_faults(e: BaseEvent) -> str | None:
         return _outages(e["outages"]) or (REPLICATED if e["replicated"] else "no outage is seen")
     if is_a(e, ev.ZnodesRead):
         changed = [f"broker {broker}" for broker, *_ in e.get("brokers", ())] + list(e.get("partitions", ()))
-        return some([*(["the controller"] if "controller" in e else []), *changed])
+        return some([*(["the controller"] if "controller" in e else []), *changed, *e.get("configs", ())])
     if is_a(e, ev.RequestFaultDisarmed):
         return f"{e['rule']} is disarmed: {e['at']}, triggered {plural(e['strikes'], 'time')}"
     if is_a(e, ev.ProcessExited):

@@ -162,7 +162,11 @@ class GroupOutage(TypedDict):
 
 
 class UsersReport(TypedDict):
-    """What has happened to users' partitions and producers, up to the next fault or until this one was over."""
+    """What has happened to users' partitions and producers, up to the next fault or until this one was over.
+
+    In `timeline --json` it is about the whole incident, like the text: also the moves that follow, and the faults that
+    overlap. The field `fault` of a gap says in which of them the producer has waited longest.
+    """
 
     partitions: int
     """The number of partitions that users' topics have now."""
@@ -263,9 +267,11 @@ class StopReport(TypedDict):
     is_over: bool
     """Whether all these brokers are in sync again, or the cluster has recovered from a fault of one of them. For a
     removal or a move: whether it is done, and clients can write."""
+    outcome: NotRequired[str]
+    """`cancelled` or `partly cancelled`, for a move that has left partitions on their earlier brokers."""
     moments: NotRequired[MomentsReport]
     """When the last outage so far ended, and when these brokers, or else all replicas, were in sync. Absent for a
-    sequel in which no outage began."""
+    sequel."""
     users: NotRequired[UsersReport]
     """Absent if the cluster has no topic of a user."""
     changes: NotRequired[list[Row]]

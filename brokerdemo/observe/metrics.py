@@ -43,7 +43,7 @@ _ENDS_FIRST = "the scenario ends before that"
 _READ = "there is no load, or a record cannot be read"
 _NO_TOPIC = "there is no topic"
 _EXTERNAL = "the cluster is external"
-_SPREAD = "the most {} of user partitions on a live broker, minus the fewest"
+_SPREAD = "the most {} on a live broker minus the fewest, over all user topics or within one, whichever is larger"
 
 BUILT_IN: Final[Mapping[str, Metric]] = {
     # One value for each fault that the scenario waits for with `recovered`, `writable` or `replicated`.

@@ -1,7 +1,7 @@
 """Decides what an incident's timeline shows: a chart or a table, the changes, and the results. `waterfall` draws it."""
 
 from collections.abc import Callable, Sequence
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from brokerdemo.common.durations import NS_PER_MS, readable_ms
 from brokerdemo.common.plurals import some
@@ -61,8 +61,8 @@ class Timeline(NamedTuple):
 def summary_of(command: Reports, incident: IncidentReport | None = None) -> Timeline:
     """Return what a command prints. It begins with the command, and has either a chart or a list."""
     # The incident's reports are the better ones, because the supervisor has sampled the brokers for them.
-    members, names = _members(incident), set(map(_id_of, command))
-    reports = [report for report in members if _id_of(report) in names] or command
+    members, names = members_of(incident), set(map(id_of, command))
+    reports = [report for report in members if id_of(report) in names] or command
     if measurements.verdict(reports)[0] in (RecoveryVerdict.NO_OUTAGE, RecoveryVerdict.NO_OUTAGE_SO_FAR):
         # The list also has the changes of later members, so the verdict must not deny their outages. Example: a slow
         # disk causes no outage, but a leader is killed while its command still waits.
@@ -111,7 +111,7 @@ def _is_of_one_fault(result: t.Statement) -> bool:
 
 def verbose_timeline_of(command: Reports, incident: IncidentReport | None) -> Timeline:
     """Return what `timeline --verbose` prints: every change in `incident`, also those that the chart shows."""
-    reports = _members(incident) or command
+    reports = members_of(incident) or command
     timeline = _with_list(_without_list(command, reports, incident), incident, lambda row: True)
     if incident and (moves := incident.get("reassignments")):
         charts = reassignment_chart.charts_of(moves, timeline.t0_ns)
@@ -120,13 +120,20 @@ def verbose_timeline_of(command: Reports, incident: IncidentReport | None) -> Ti
     return timeline._replace(results=[*_results(timeline, reports, incident), *circumstances])
 
 
-def _members(incident: IncidentReport | None) -> Reports:
+def document_of(report: MemberReport, incident: IncidentReport | None) -> dict[str, Any]:
+    """Return what `timeline --json` prints: a member's report, with the `users` from which the text has its answers."""
+    users = answers.users_of(members_of(incident) or [report], report["t_ns"])
+    return {**report, "users": users} if "users" in report else dict(report)
+
+
+def members_of(incident: IncidentReport | None) -> Reports:
     """Return the reports of an incident's faults and stops, oldest first."""
     members: Reports = [*incident["reports"], *incident.get("stops", ())] if incident else []
     return sorted(members, key=lambda report: report["t_ns"])
 
 
-def _id_of(report: MemberReport) -> str:
+def id_of(report: MemberReport) -> str:
+    """Return the id of a fault or a stop."""
     return report["stop"] if "stop" in report else report.get("fault", "?")
 
 
@@ -144,17 +151,18 @@ def _whole_faults(ids: Sequence[str], incident: IncidentReport | None) -> t.Name
 
 def _without_list(command: Reports, reports: Reports, incident: IncidentReport | None) -> Timeline:
     """Return the heading, the table and the chart. The heading names the first command, from which the times count."""
-    reports = measurements.without_quiet_sequels(reports) or reports
+    reports = measurements.without_sequels(reports) or reports
     first, together = reports[0], measurements.size_of_command(reports[0])
     # While the coordination service is disturbed, the stages say more about that than about the broker.
     is_of_brokers = incident is None or all(isinstance(report["target"], int) for report in incident["reports"])
     stages: list[Stage] = []
     if "stop" not in first and len(reports) == 1 and is_of_brokers and has_chart(first):
         stages = stages_of(first, _recovery(reports, incident))
-    later = _whole_faults([*map(_id_of, reports[together:])], incident)
+    later = _whole_faults([*map(id_of, reports[together:])], incident)
     noun = "fault" if "stop" not in first else "stop" if first["stops"] else "move"
-    tag = f"{noun} {_id_of(first)}" + (f", then {some(later, 3)}" if later else "")
+    tag = f"{noun} {id_of(first)}" + (f", then {some(later, 3)}" if later else "")
     heading = headline_of_stop(first) if "stop" in first else headline(faults_among(reports)[:together])
+    heading += f" ({first['outcome']})" if "stop" in first and "outcome" in first else ""
     rows = [row for report in reports if "stop" in report for row in report["stops"]]
     fault = next(iter(faults_among(reports if stages else command)), None)
     table = broker_stops.table(rows) if rows else []

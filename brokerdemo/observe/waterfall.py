@@ -161,7 +161,7 @@ ROW, LINE = 34, 20
 LIST_LEFT = 155
 TOP = 70
 
-_LOOKS_LIKE = {"new_leader": "reassigned", "repaired": "in_sync"}
+_LOOKS_LIKE = {"new_leader": "reassigned", "repaired": "in_sync", "cancelled": "warn"}
 _STYLE = """
   svg { color-scheme: light dark; }
   text { font: 13px ui-monospace, SFMono-Regular, Menlo, Consolas, monospace; fill: #1f2328; }

@@ -31,9 +31,9 @@ class Clients {
       { "aria-label": "acks" },
       ...ACKS.map((acks) => element("option", { value: acks }, acks)),
     );
-    this.start = button({ onclick: () => this.act("traffic start", this.acks.value) });
-    this.add = button({ onclick: () => this.act("traffic add", "") }, "Add consumer");
-    this.stop = button({ onclick: () => this.act("traffic stop", "") }, "Stop traffic");
+    this.start = button({ onclick: oncePerClick(() => this.act("traffic start", this.acks.value)) });
+    this.add = button({ onclick: oncePerClick(() => this.act("traffic add", "")) }, "Add consumer");
+    this.stop = button({ onclick: oncePerClick(() => this.act("traffic stop", "")) }, "Stop traffic");
     const acks = element("label", {}, "acks ", this.acks);
     return element("span", { class: "traffic" }, acks, this.start, this.add, this.stop);
   }

@@ -1,13 +1,26 @@
 // The buttons of the processes. They always act on the present state, also while a replay is shown.
 "use strict";
 
+const DOUBLE_CLICK_MS = 600;
+
+/** Return the handler of a button. Its `action` may put another button in its place, such as Restart for Kill, so the
+ * box around them then takes no second click for a moment. */
+const oncePerClick = (action) => (event) => {
+  const box = event.currentTarget.parentNode;
+  if (box.ariaDisabled || event.detail > 1) return;
+  box.ariaDisabled = true;
+  setTimeout(() => (box.ariaDisabled = null), DOUBLE_CLICK_MS);
+  action();
+};
+
 /** Give a `box` a button for each of the `verbs` of the process `name`. They call `act(verb)`. */
 function drawButtons(box, name, verbs, act, isEnabled = true) {
   if (!hasChanged(box, verbs, isEnabled)) return;
   const buttons = verbs.map((verb) => {
     const text = capitalized(verb);
     const label = verb === "more" ? `More for ${name}` : `${text} ${name}`;
-    return button({ class: verb, disabled: !isEnabled, "aria-label": label, onclick: () => act(verb) }, text);
+    const onclick = oncePerClick(() => act(verb));
+    return button({ class: verb, disabled: !isEnabled, "aria-label": label, onclick }, text);
   });
   replaceKeepingFocus(box, buttons, buttons.at(-1)); // never focus "Kill": a repeated key press must be harmless
 }
@@ -40,12 +53,13 @@ class BrokerControls {
 
   /** Open the dialog of a broker's less common faults. A <select> would inject each fault that an arrow key passes. */
   openMore(id) {
-    const choose = (verb) => {
+    const choose = (verb, event) => {
+      if (event.detail > 1) return; // the first click has opened the dialog
       at("faults-menu").close();
       this.act(verb, id);
     };
     const choices = Object.entries(this.kinds).map(([verb, [name, effect]]) =>
-      button({ onclick: () => choose(verb) }, name, element("span", {}, effect)),
+      button({ onclick: (event) => choose(verb, event) }, name, element("span", {}, effect)),
     );
     showDialog("faults-menu", `Broker ${id}`, element("div", { class: "choices" }, choices), "Close");
   }

@@ -97,6 +97,7 @@ function heard(message) {
   if (isNewCluster) scheduler.forget();
   else if (before && now.state !== before.state) scheduler.interrupt();
   for (const id of keysOf({ ...message.values, ...message.changes }, "fault ").filter(faultOf)) scheduler.heardOf(id);
+  scheduler.refresh();
   scheduler.yieldToHarm();
   drawSoon(message);
 }
@@ -217,11 +218,11 @@ function drawConnection(isConnected) {
   if (player.open) return;
   setText(at("connection"), !isConnected ? "no answer" : present.values.cluster ? "live" : "waiting");
   if (isConnected || performance.now() < 1000) return; // give a newly opened page time for its first message
-  const state = present.values.cluster?.state;
-  const isStopped = state && state !== "up"; // with `up --dashboard`, the server exits with the cluster
+  // With `up --dashboard`, the server exits with the cluster. Whether that runs again, only a new server can tell.
+  const { name = "default", state = "up" } = present.values.cluster ?? {};
   drawHeadline({
-    title: isStopped ? "The cluster is stopped." : "The dashboard does not answer.",
-    detail: `Start it again: brokerdemo ${isStopped ? "up --dashboard" : "dashboard"}`,
+    title: state === "up" ? "The dashboard does not answer." : "The dashboard has ended with its cluster.",
+    detail: `Start it again: brokerdemo dashboard${name === "default" ? "" : ` --cluster ${name}`}`,
   });
 }
 
@@ -348,8 +349,8 @@ function drawReport({ title, status, message, thresholds, fault, run, comparison
       ...(comparison ? [element("pre", { class: "comparison" }, comparison)] : []),
     );
   }
-  for (const row of valuesOf(present.values, "fault ")) row.complete = true; // nothing more will be added
   const first = replayWith(fault, run) ?? lastReplay();
+  for (const row of valuesOf(present.values, "fault ")) row.complete = true; // nothing more will be added
   if (first) scheduler.watch(first);
   else showLive();
 }

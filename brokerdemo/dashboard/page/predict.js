@@ -4,10 +4,12 @@
 class Predict {
   isOn = false;
   answers = new Map(); // the chosen answers of each fault, by question
+  compared = null; // the arguments of the last `compare`, unless questions were asked since
 
   /** Show what `happened`, ask about its consequences, and call `then` when the dialog is closed. */
   ask(id, happened, questions, then) {
     const chosen = [];
+    this.compared = null;
     this.answers.set(id, chosen);
     const fieldsets = questions.map(({ ask, answers }, number) => {
       const choose = (index) => () => {
@@ -20,20 +22,28 @@ class Predict {
     showDialog("predict", `${happened} What will happen?`, element("div", {}, fieldsets), "Show it", then);
   }
 
-  /** Show the actual outcome above each prediction, and call `then` once that is closed or if nothing was predicted. */
+  /** Show the actual outcome above each prediction, and call `then` once that is closed or if there is no news. */
   compare(id, questions, then) {
     const chosen = this.answers.get(id) ?? [];
+    const isNews = hasChanged(chosen, questions); // after the next replay, they are compared again only if it differs
+    if (!chosen.length || !isNews) return then();
     const outcomes = questions.flatMap(({ ask, answers, truth, was }, number) => {
       if (chosen[number] === undefined) return [];
       const [kind, mark] = truth === null ? ["", "?"] : chosen[number] === truth ? ["passed", "✓"] : ["failed", "✗"];
-      const outcome = truth === null ? "not known yet" : was === answers[truth] ? was : `${answers[truth]}: ${was}`;
+      const known = was === answers[truth] ? was : `${answers[truth]}: ${was}`;
+      const outcome = truth === null ? `not known yet${was ? `: ${was} so far` : ""}` : known;
       const prediction = element("small", {}, element("b", {}, mark), ` You predicted: ${answers[chosen[number]]}`);
       return element("p", { class: kind }, element("span", {}, ask), element("strong", {}, outcome), prediction);
     });
-    if (!outcomes.length) return then();
-    // Only the predictions that are still open are compared again, after the next replay.
-    this.answers.set(id, chosen.map((index, number) => (questions[number].truth === null ? index : undefined)));
     showDialog("predict", "Was it so?", element("div", {}, outcomes), "Close", then);
+    this.compared = { id, then };
+  }
+
+  /** Correct the outcome if it is on the screen. */
+  update(questions) {
+    if (!at("predict").open || !this.compared) return;
+    const { id, then } = this.compared;
+    if (this.answers.get(id).drawn !== JSON.stringify(questions)) this.compare(id, questions, then);
   }
 
   /** Close the dialog without continuing, because what it asks about is outdated. */

@@ -68,13 +68,17 @@ class Player {
     else this.play();
   }
 
-  /** Replace the replay with a longer one of the same command. A user who has waited at its end sees it go on. */
-  extend(replay) {
-    const { caption, atS, captioned } = this;
-    if (replay.steps.findLast((step) => step.title).ms <= captioned.at(-1).ms) return;
+  /** Replace the replay with a later edition. A user who has waited at its end sees it go on, if there is more. */
+  replace(replay) {
+    const { caption, atS, playing, isAtLastCaption, isFinished, enlarged } = this;
     const reached = replay.steps.filter((step) => step.ms <= caption.ms);
     const same = reached.findLast((step) => step.title === caption.title) ?? reached.at(-1);
-    this.load(replay, same.at_s + atS - caption.at_s, this.playing || this.isAtLastCaption);
+    const hasMore = replay.steps.some((step) => step.title && step.ms > caption.ms);
+    const goesOn = playing || (isAtLastCaption && hasMore);
+    this.load(replay, same.at_s + Math.min(atS - caption.at_s, same.stands_s), goesOn);
+    if (goesOn) return;
+    Object.assign(this, { isFinished, enlarged });
+    this.redraw();
   }
 
   /** Draw a mark on the time axis for each caption. A label that is too close to the previous one is `crowded`. */

@@ -28,6 +28,9 @@ const needsLiveView = () =>
     ([key, one]) => (key.startsWith("problems ") && one.outage) || (key.startsWith("restart ") && one.step !== "done"),
   );
 
+/** Return a text that changes whenever a row's replay gets further steps or other figures. */
+const editionOf = (id) => JSON.stringify([faultOf(id).moved_ms, faultOf(id).awaits_moves, incidentOf(id).captioned]);
+
 class ReplayScheduler {
   // Each transition creates a new object, so a timer or a request can tell whether its state still holds.
   // `id` is the row. `endsAtLoss` is true for an automatic replay that was announced before any loss.
@@ -65,7 +68,7 @@ class ReplayScheduler {
 
   /** Handle an update of a row. It is shown live, and then played once. Each turn of a restart begins that again. */
   heardOf(id) {
-    const { complete, automatic_ms, moved_ms, questions, is_sequel } = faultOf(id);
+    const { complete, automatic_ms, questions, is_sequel } = faultOf(id);
     if (is_sequel) return;
     if (!this.seen.has(id) || (this.seen.get(id).isComplete && !complete)) {
       this.seen.set(id, {});
@@ -74,7 +77,6 @@ class ReplayScheduler {
     }
     this.seen.get(id).isComplete = complete;
     if (this.state.id === id && this.state.name === INCOMPLETE && complete) this.watch(id);
-    if (this.state.id === id && this.state.name === SHOWN && moved_ms > this.state.movedMs) this.show(this.state);
     if (automatic_ms && !this.seen.get(id).wasPlayed) this.playByItself(id);
   }
 
@@ -117,10 +119,18 @@ class ReplayScheduler {
     else enter(INCOMPLETE);
   }
 
-  /** Give the player the replay of a state. If that is SHOWN already, replicas have moved, and the replay grows. */
+  /** Bring the open replay and the outcome of its questions up to date, such as after the replicas have moved. */
+  refresh() {
+    const { name, id, edition } = this.state;
+    if (name !== SHOWN || !faultOf(id)) return;
+    if (edition !== editionOf(id)) this.show(this.state);
+    predict.update(faultOf(id).questions);
+  }
+
+  /** Give the player the replay of a state. If that is SHOWN already, the player goes on with the new edition. */
   async show({ name, id, isAutomatic }) {
     const { automatic_ms, moved_ms = 0 } = faultOf(id);
-    const state = (this.state = { ...this.state, movedMs: moved_ms });
+    const state = (this.state = { ...this.state, edition: editionOf(id) });
     const replay = await loadReplay(id);
     if (this.state !== state) return; // the user or a newer command has interrupted
     if (!replay) return void (name === LOADING && this.interrupt());
@@ -129,8 +139,9 @@ class ReplayScheduler {
     const shown = { ...replay, id, steps: replay.steps.filter((step) => step.ms <= untilMs) };
     this.state = { ...state, name: SHOWN };
     if (!player.open) this.hidden = { fromMs: nowMs() };
-    if (name === SHOWN) player.extend(shown);
+    if (name === SHOWN) player.replace(shown);
     else player.load(shown);
+    this.refresh(); // the incident may have gone on meanwhile
   }
 
   /** Handle the end of a replay. */

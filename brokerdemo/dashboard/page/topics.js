@@ -92,11 +92,15 @@ class TopicRow {
 
   /** Draw the number of partitions and of their problems, and the topic's producers and groups. */
   draw({ partitions, isOpen }, values, writers, readers) {
-    const problems = partitions.filter((name) => `problems ${name}` in values).length;
+    // A planned move is no problem, although Kafka has a metric for it.
+    const isProblem = ({ outage, counts = [] } = {}) => outage || counts.some((one) => one !== "ReassigningPartitions");
+    const problems = partitions.filter((name) => isProblem(values[`problems ${name}`])).length;
+    const moving = partitions.filter((name) => `move ${name}` in values).length;
     this.button.setAttribute("aria-expanded", isOpen);
     this.facts.classList.toggle("unstable", problems > 0);
     const facts = [
       problems && `${problems} with a problem`,
+      moving && `${moving} moving`,
       writers.length && `written by ${writers.join(", ")}`,
       readers.length && `read by ${readers.join(", ")}`,
     ];

@@ -4,10 +4,11 @@
 "use strict";
 
 const WORKERS_WITH_ADDRESS_MAX = 8;
+const WORKERS_IN_COMPACT_ROW = 12;
 
 class Znodes {
   constructor(section, act) {
-    this.act = act;
+    Object.assign(this, { section, act });
     this.servers = element("ul", { class: "servers", tabindex: -1 });
     this.tree = element("div", { class: "tree scroll", tabindex: 0, role: "group", "aria-label": "Znodes" });
     this.cause = element("span", { class: "cause" });
@@ -55,11 +56,14 @@ class Znodes {
       this.rows.set(path, lines.at(-1));
     }
     this.tree.replaceChildren(...lines);
-    const isCompact = paths.filter((path) => path.startsWith("/workers/")).length > WORKERS_WITH_ADDRESS_MAX;
+    const workers = paths.filter((path) => path.startsWith("/workers/")).length;
+    const isCompact = workers > WORKERS_WITH_ADDRESS_MAX;
     this.tree.classList.toggle("compact", isCompact);
-    const share = (line) => (isCompact && line.matches(".child") ? 0 : 0.5); // short lines share a row
-    const heights = lines.map((line) => (line.matches(".parent, .wide") ? 1 : share(line)));
-    this.tree.parentNode.style.setProperty("--rows", Math.ceil(sum(heights)));
+    // The panel has room for /master and all of /workers. Only the settings may have to scroll.
+    const needed = 2 + Math.ceil(workers / (isCompact ? WORKERS_IN_COMPACT_ROW : 2));
+    const settings = lines.length - lines.findLastIndex((line) => line.matches(".child:not(.wide)")) - 1;
+    this.section.style.setProperty("--needed", needed);
+    this.section.style.setProperty("--rows", needed + settings);
   }
 
   /** Draw each server's state in `values`, and its buttons, which act on the `present` state. */

@@ -88,7 +88,7 @@ class Fault(Member):
                 self.impact.lost_brokers.update(c.broker for c in changes if isinstance(c, BrokerChange) and c.is_loss)
             # The moves that follow a loss belong to the fault that has caused it, not to an earlier one of that broker.
             if failover.is_own and not self.is_over:
-                has_moved = self.replica_moves.apply(event)
+                has_moved = self.replica_moves.apply(event, changes)
         if failover.phase is Phase.DONE:
             return has_moved
         phase_before, stages_before = failover.phase, failover.stages

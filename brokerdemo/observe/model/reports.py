@@ -164,8 +164,9 @@ def stop_report_of(
         "is_sequel": stop.is_sequel,
         "is_over": stop.is_over,
     }
-    # A sequel changes the moments of its incident only if an outage begins during it.
-    if not stop.is_sequel or any(span.began_ns >= stop.t0_ns for span in spans):
+    if stop.outcome:
+        report["outcome"] = stop.outcome
+    if not stop.is_sequel:  # its incident has recovered before it
         report["moments"] = {
             "writable_ms": None if is_out else stop.ms(spans[-1].ended_ns if spans else stop.t0_ns),
             "replicated_ms": None if stop.recovered_ns == inf else stop.ms(stop.recovered_ns),

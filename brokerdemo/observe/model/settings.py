@@ -24,7 +24,7 @@ class Settings:
         self.applied: dict[str, Mapping[str, Any]] = {}
         """The settings that brokers have applied, by znode."""
         self.written: dict[str, Mapping[str, str | None]] = {}
-        """The settings that `config set` has written, by znode."""
+        """The settings that are stored, by znode."""
         self._unsafe: str | None = None
         self._default_min_isr = DEFAULT_MIN_ISR
         self._transactions_min_isr: int | None = None

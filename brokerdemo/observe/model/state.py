@@ -114,7 +114,7 @@ class State:
         if isinstance(change, BrokerChange):
             return [key for key, partition in self.partitions.items() if change.broker in partition.replicas]
         event = change.evidence
-        if is_a(event, ev.ConfigWritten):
+        if is_a(event, ev.ConfigWritten | ev.ZnodesRead):
             return ()  # it has no effect until a broker applies it
         if not is_a(event, ev.ConfigApplied):
             return self.partitions

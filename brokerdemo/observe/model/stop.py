@@ -93,6 +93,8 @@ class Stop(Member):
         self.absences: list[Absence] = []
         self.moved_ns: float = inf
         """For a move: when it ended."""
+        self.outcome: str | None = None
+        """For a move that has ended: `cancelled`, `partly cancelled`, or None."""
         self.writable_ns: float = inf
         """For a removal or a move: when it was done, and clients could write."""
         self._replicated_ns = inf
@@ -117,7 +119,7 @@ class Stop(Member):
             elif absence.broker == event.get("broker"):
                 absence.feed(event, state)
         if is_a(event, ev.MoveEnded) and event["stop"] == self.id:
-            self.moved_ns = event["t_ns"]
+            self.moved_ns, self.outcome = event["t_ns"], event.get("outcome")
         self.hides_waits = any(absence.action == "pause" and absence.back_ns is None for absence in self.absences)
         return was_recovering or is_a(event, ev.BrokersSampled | ev.RecordsLost | ev.PartitionsChecked)
 

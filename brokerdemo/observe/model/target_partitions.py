@@ -9,7 +9,7 @@ from brokerdemo.common.durations import NS_PER_MS
 from brokerdemo.common.event_types import BaseEvent, is_a, is_prober_exit
 from brokerdemo.common.internal_topics import PROBER_TOPIC
 from brokerdemo.common.topic_partition import TopicPartition
-from brokerdemo.observe.model.entities import NO_LEADER, PartitionChange
+from brokerdemo.observe.model.entities import NO_LEADER, Change, PartitionChange
 from brokerdemo.observe.model.stages import StepTimes
 lazy from brokerdemo.faults.kinds import kind_of
 
@@ -185,8 +185,8 @@ class ReplicaMoves:
     count: int = 0
     moving: set[str] = field(default_factory=set)
 
-    def apply(self, event: BaseEvent) -> bool:
-        """Process an event, and return True if it concerns this reassignment."""
+    def apply(self, event: BaseEvent, changes: Iterable[Change]) -> bool:
+        """Process an event and its changes, and return True if it concerns this reassignment."""
         t_ns, is_for_loss = event["t_ns"], event.get("reason") == "broker_lost"
         is_own_before_moves = event.get("broker") == self.broker and not self.started_ns
         if is_for_loss and is_own_before_moves and is_a(event, ev.ReplicaMovesScheduled):
@@ -203,12 +203,20 @@ class ReplicaMoves:
             self.started_ns = self.started_ns or t_ns
             self.count += event["moves"]
             self.moving.update(event.get("moving", ()))
-        elif is_a(event, ev.ReplicaMovesFinished) and not self.moving.isdisjoint(event["partitions"]):
-            self.moving.difference_update(event["partitions"])
+        elif self.moving and (ended := self.moving.intersection(_ended_moves(event, changes))):
+            self.moving -= ended
             self.finished_ns = None if self.moving else t_ns
         else:
             return False
         return True
+
+
+def _ended_moves(event: BaseEvent, changes: Iterable[Change]) -> list[str]:
+    """Return the partitions that no longer move. A deletion has no event for that, and a controller may die before."""
+    if is_a(event, ev.ReplicaMovesFinished):
+        return event["partitions"]
+    moved = (each for each in changes if isinstance(each, PartitionChange) and each.before and each.before.moving)
+    return [str(each.key) for each in moved if not (each.after and each.after.moving)]
 
 
 def _parse(epochs: Mapping[str, int]) -> dict[TopicPartition, int]:

@@ -7,8 +7,10 @@ The prober is only mentioned after these. A cluster without topics of users give
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import Final
+from itertools import starmap
+from typing import Final, Literal
 
+from brokerdemo.common.durations import NS_PER_MS
 from brokerdemo.common.event_types import Lost
 from brokerdemo.common.events import in_display_order
 from brokerdemo.common.samples import Gap, Silence, as_ended, is_final, longest_with_others
@@ -32,21 +34,74 @@ HEARTBEAT_MS: Final = 5_000
 
 def answers(reports: Reports) -> list[t.Measurement]:
     """Return both answers."""
-    users, lost = users_of(reports), loss(reports)
-    losses: list[t.Measurement] = [*([lost] if lost else []), *later_losses(users)]
+    lost = loss(reports)
+    losses: list[t.Measurement] = [*([lost] if lost else []), *_later_losses(reports)]
     return [*losses, *partitions_out(reports), *_of_clients(reports)]
 
 
-def users_of(reports: Reports) -> list[UsersReport]:
-    """Return the field `users` of each report that has it."""
-    return [report["users"] for report in reports if "users" in report]
+def users_of(reports: Reports, t0_ns: int = 0) -> UsersReport:
+    """Combine the fields `users` of these reports, oldest first. Each `began_ms` then counts from `t0_ns`.
+
+    All answers are derived from the result, and `timeline --json` prints it. Overlapping members report the same losses
+    and outages, which count once.
+    """
+    having = [report for report in reports if "users" in report]
+    users = [report["users"] for report in having]
+    lost = distinct(loss for each in users for loss in each["lost"])
+    lost_after = distinct(loss for each in users for loss in each["lost_after"])
+
+    def worst_outages(field: Literal["outages", "outages_after"]) -> dict[str, PartitionOutage]:
+        outages: list[tuple[str, PartitionOutage]] = [
+            (name, {**outage, "began_ms": round(outage["began_ms"] + (report["t_ns"] - t0_ns) / NS_PER_MS, 3)})
+            for report in having
+            for name, outage in report["users"][field].items()
+        ]
+        return dict(sorted(outages, key=lambda item: _severity(item[1])))
+
+    silences = [each["silences"] for each in users]
+    return {
+        "partitions": max((each["partitions"] for each in users), default=0),
+        "counts_acks": all(each["counts_acks"] for each in users),
+        "is_over": all(each["is_over"] for each in users),
+        "lost": list(lost.values()),
+        "lost_after": [loss for key, loss in lost_after.items() if key not in lost],
+        "outages": worst_outages("outages"),
+        "outages_after": worst_outages("outages_after"),
+        "gaps": {name: _longest_wait(own) for name, own in _by_name([each["gaps"] for each in users])},
+        "may_hide_waits": any(each["may_hide_waits"] for each in users),
+        "silences": {name: _longest_silence(own, silences[-1].get(name)) for name, own in _by_name(silences)},
+        "groups": {name: max(own, key=_rank_of_group) for name, own in _by_name([each["groups"] for each in users])},
+        "written": in_display_order({name for each in users for name in each["written"]}),
+    }
+
+
+def _by_name[V](of_members: Sequence[Mapping[str, V]]) -> Iterator[tuple[str, list[V]]]:
+    for name in sorted(set[str]().union(*of_members)):
+        yield name, [values[name] for values in of_members if name in values]
+
+
+def _longest_wait(waits: Sequence[Gap]) -> Gap:
+    longest = longest_with_others(waits[::-1]).copy()
+    # Samples update only the latest member's gaps, so the field `may_grow` of an earlier one's is out of date.
+    longest.pop("may_grow", None)
+    return {**longest, "may_grow": True} if is_final(longest) and not is_final(waits[-1]) else longest
+
+
+def _longest_silence(silences: Sequence[Silence], latest: Silence | None) -> Silence:
+    """Return the present silence, which only the `latest` member knows, or else the longest."""
+    longest = max(silences, key=lambda silence: (silence["state"] != "disconnected", silence["ms"]))
+    return latest if latest is not None and latest["state"] != "ended" else as_ended(longest)
+
+
+def _rank_of_group(outage: GroupOutage) -> tuple[bool, bool, float]:
+    return bool(outage["no_coordinator_ms"]) or _lacks_commits(outage), *_severity(outage)
 
 
 def worst_of(runs: Mapping[int, Reports]) -> list[tuple[int | None, t.Measurement]]:
     """Return the worst answers among the runs of a scenario, each with its run, or None if it holds for all."""
     worst: list[tuple[int | None, t.Measurement]] = []
     losses = {number: loss(reports) for number, reports in runs.items()}
-    later = [(number, loss) for number in runs for loss in later_losses(users_of(runs[number]))]
+    later = [(number, loss) for number in runs for loss in _later_losses(runs[number])]
     if lost := [(number, loss) for number, loss in losses.items() if isinstance(loss, t.RecordsLost)] + later:
         worst.append(max(lost, key=lambda pair: pair[1].records))
     elif no_losses := [loss for loss in (NoLoss.NOT_JUDGED, NoLoss.SO_FAR, NoLoss.FINAL) if loss in losses.values()]:
@@ -63,29 +118,28 @@ def worst_of(runs: Mapping[int, Reports]) -> list[tuple[int | None, t.Measuremen
 
 def loss(reports: Reports) -> t.RecordsLost | NoLoss | None:
     """Return how many acknowledged records of users' partitions are lost."""
-    if not (users := users_of(reports)):
+    if not any("users" in report for report in reports):
         return None
-    if lost := _distinct(loss for report in users for loss in report["lost"]):
-        return total_of(lost.values())
-    if not all(report["counts_acks"] for report in users):
+    users = users_of(reports)
+    if users["lost"]:
+        return total_of(users["lost"])
+    if not users["counts_acks"]:
         return NoLoss.NOT_JUDGED
-    if later_losses(users):
+    if users["lost_after"]:
         return NoLoss.ONLY_LATER
     # A loss can still come to light, for example when a replica is truncated after its return.
     is_open = measurements.verdict(reports)[0] in (RecoveryVerdict.NOT_RECOVERED, RecoveryVerdict.NOT_CHECKED)
     return NoLoss.SO_FAR if is_open or any(map(measurements.is_lasting, reports)) else NoLoss.FINAL
 
 
-def later_losses(users: Sequence[UsersReport]) -> list[t.RecordsLost]:
+def _later_losses(reports: Reports) -> list[t.RecordsLost]:
     """Return a statement if records were lost after all these faults were over."""
-    during = _distinct(loss for report in users for loss in report["lost"])
-    after = _distinct(loss for report in users for loss in report.get("lost_after", ()))
-    lost = [loss for key, loss in after.items() if key not in during]
+    lost = users_of(reports)["lost_after"]
     return [total_of(lost)._replace(is_after_fault=True)] if lost else []
 
 
-def _distinct(lost: Iterable[Lost]) -> dict[object, Lost]:
-    """Return each range once, because overlapping faults report the same ones."""
+def distinct(lost: Iterable[Lost]) -> dict[object, Lost]:
+    """Return each range of lost offsets once."""
     return {(loss["partition"], loss["first"], loss["last"]): loss for loss in lost}
 
 
@@ -108,23 +162,19 @@ def partitions_out(reports: Reports) -> list[t.PartitionsOut]:
     The outages that began after the recovery come last. A statement without partitions says that none was out.
     """
     users, led = users_of(reports), frozenset(name for fault in faults_among(reports) for name in fault.get("led", ()))
-    during = _statements_of([report["outages"] for report in users], users, led)
+    during = _statements_of(users["outages"], users, led)
     during = [outage._replace(omits_slow_writes=_has_slow_fault(reports)) for outage in during]
     if not during and _has_spared_users(reports):
         during = [t.PartitionsOut((), 0.0, is_ongoing=False)]
-    after = _statements_of([report["outages_after"] for report in users], users, led)
+    after = _statements_of(users["outages_after"], users, led)
     return [*during, *(outage._replace(is_after_fault=True) for outage in after)]
 
 
 def _statements_of(
-    of_reports: Iterable[Mapping[str, PartitionOutage]], users: Sequence[UsersReport], led: frozenset[str]
+    outages: Mapping[str, PartitionOutage], users: UsersReport, led: frozenset[str]
 ) -> list[t.PartitionsOut]:
-    """Return one statement for each group of partitions whose worst outages have a similar length."""
-    reported = [item for report in of_reports for item in report.items()]
-    mildest_first = sorted(reported, key=lambda item: _severity(item[1]))
-    outages = dict(mildest_first)
-    total = max((report["partitions"] for report in users), default=0)
-    written = {name for report in users for name in report.get("written", ())}
+    """Return one statement for each group of partitions whose outages have a similar length."""
+    total, written = users["partitions"], set(users["written"])
     return [
         t.PartitionsOut(
             _important_first(names, outages, led, written), outage["ms"], outage["is_ongoing"], len(names) == total
@@ -146,11 +196,6 @@ def _similar_outages(outages: Mapping[str, PartitionOutage]) -> list[tuple[Parti
             groups.append((outage, []))
         groups[-1][1].append(name)
     return groups
-
-
-def written_partitions(reports: Reports) -> set[str]:
-    """Return the partitions that users' producers wrote to during these faults."""
-    return {name for users in users_of(reports) for name in users.get("written", ())}
 
 
 def _important_first(
@@ -206,19 +251,16 @@ def gaps(reports: Reports) -> list[t.ProducerGap]:
     """Return the longest wait of each of the users' producers, the longest first. There is none if none was writing."""
     users = users_of(reports)
     # While a partition is out, no wait is final: the producer may have a record for it that no broker has seen.
-    may_grow = any(outage["is_ongoing"] for report in users for outage in report["outages"].values())
+    may_grow = any(outage["is_ongoing"] for outage in users["outages"].values())
     may_grow |= any("stop" in report and measurements.is_lasting(report) for report in reports)
-    is_over = all(report.get("is_over") for report in users)
-    may_hide = any(report.get("may_hide_waits") for report in users)
-    latest_first = [report["gaps"] for report in reversed(users)]
-    longest = []
-    for producer in set[str]().union(*latest_first):
-        of_faults = [report[producer] for report in latest_first if producer in report]
-        gap = longest_with_others(of_faults)
-        # Samples update only the latest fault's gaps, so the field `may_grow` of an earlier fault's gap is out of date.
-        is_ongoing = may_grow or gap.get("is_ongoing", False) or not is_final(of_faults[0])
-        statement = gap_of(producer, gap)
-        longest.append(statement._replace(is_ongoing=is_ongoing, is_after_incident=is_over, may_be_hidden=may_hide))
+    longest = (
+        gap._replace(
+            is_ongoing=may_grow or gap.is_ongoing,
+            is_after_incident=users["is_over"],
+            may_be_hidden=users["may_hide_waits"],
+        )
+        for gap in starmap(gap_of, users["gaps"].items())
+    )
     return sorted(longest, key=lambda gap: (-gap.ms, gap.producer))
 
 
@@ -238,15 +280,9 @@ def silence_of(producer: str, silence: Silence) -> t.ProducerSilent:
 def _silences(reports: Reports) -> Iterator[t.ProducerSilent]:
     """Yield the present or else the longest silence of each producer, unless its longest wait says the same."""
     users, waits_ms = users_of(reports), {gap.producer: gap.ms for gap in gaps(reports)}
-    of_faults = [report.get("silences", {}) for report in users]
-    for name in sorted(set[str]().union(*of_faults)):
-        silences = (report[name] for report in of_faults if name in report)
-        longest = max(silences, key=lambda silence: (silence["state"] != "disconnected", silence["ms"]))
-        # Samples update only the latest fault, so only its report knows the present.
-        latest = of_faults[-1].get(name)
-        longest = latest if latest is not None and latest["state"] != "ended" else as_ended(longest)
-        if longest["state"] in ("cut_off", "disconnected") or longest["ms"] > waits_ms.get(name, 0) + NOTABLE_MS:
-            yield silence_of(name, longest)._replace(is_after_incident=all(report.get("is_over") for report in users))
+    for name, silence in users["silences"].items():
+        if silence["state"] in ("cut_off", "disconnected") or silence["ms"] > waits_ms.get(name, 0) + NOTABLE_MS:
+            yield silence_of(name, silence)._replace(is_after_incident=users["is_over"])
 
 
 def _of_clients(reports: Reports) -> list[t.Measurement]:
@@ -263,18 +299,19 @@ def _rank_of_silence(silent: t.ProducerSilent) -> tuple[bool, bool, float, str]:
     return silent.state == "disconnected", may_be_idle, -silent.ms, silent.producer
 
 
-def _groups_out(users: Sequence[UsersReport]) -> list[t.GroupsOut]:
+def _lacks_commits(outage: GroupOutage) -> bool:
+    """Return False for a commit that the failover of a follower has held up for a moment, which is no news."""
+    return outage["ms"] > outage["no_coordinator_ms"] + NOTABLE_MS
+
+
+def _groups_out(users: UsersReport) -> list[t.GroupsOut]:
     """Return the longest outage of each consumer group, the longest first. Similar ones share a statement."""
-    outages = [item for report in users for item in sorted(report.get("groups", {}).items())]
     statements: dict[object, t.GroupsOut] = {}
-    named: set[str] = set()
-    for group, outage in sorted(outages, key=lambda item: _severity(item[1]), reverse=True):
+    for group, outage in sorted(users["groups"].items(), key=lambda item: _severity(item[1]), reverse=True):
         ms, without_ms, resumed = outage["ms"], outage["no_coordinator_ms"], outage.get("resumed_ms", 0)
-        # The failover of a follower holds a commit up for a moment, which is no news.
-        no_commits_ms = ms if ms > without_ms + NOTABLE_MS else None
-        if group in named or not (without_ms or no_commits_ms):
+        no_commits_ms = ms if _lacks_commits(outage) else None
+        if not (without_ms or no_commits_ms):
             continue
-        named.add(group)
         late_ms = resumed if without_ms and resumed > ms + HEARTBEAT_MS else None
         key = ms // SIMILAR_MS, without_ms // SIMILAR_MS, bool(without_ms), outage["is_ongoing"], late_ms
         similar = statements.get(key, t.GroupsOut((), without_ms or None, no_commits_ms, outage["is_ongoing"], late_ms))

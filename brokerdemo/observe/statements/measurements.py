@@ -26,9 +26,9 @@ def faults_among(reports: Reports) -> list[FaultReport]:
     return [report for report in reports if "stop" not in report]
 
 
-def without_quiet_sequels(reports: Reports) -> Reports:
-    """Leave out the sequels that have had no outage. They add only to the answers about losses and waits."""
-    return [report for report in reports if "stop" not in report or "moments" in report]
+def without_sequels(reports: Reports) -> Reports:
+    """Leave out the sequels. They add only to the answers about losses, outages and waits."""
+    return [report for report in reports if not report.get("is_sequel")]
 
 
 def recovery(reports: Reports, incident: Sequence[str] = ()) -> t.Recovery:
@@ -68,7 +68,7 @@ def verdict(reports: Reports) -> tuple[RecoveryVerdict, float | None]:
     ms, last = max(ends, key=lambda end: end[0])
     if last.get("was_only_slow"):
         return RecoveryVerdict.WAS_SLOW, ms
-    if len(without_quiet_sequels(reports)) > size_of_command(reports[0]) or last.get("later_outages"):
+    if len(without_sequels(reports)) > size_of_command(reports[0]) or last.get("later_outages"):
         return RecoveryVerdict.RECOVERED_AT_LAST, ms
     return RecoveryVerdict.RECOVERED, ms
 

@@ -25,6 +25,33 @@ def differing_figures(values, model) -> list[str]:
     return wrong
 
 
+def differing_answers(shown, replay, text, document) -> list[str]:
+    """Compare the captions and the questions of a fault's row with what `timeline` prints, as text and as JSON."""
+    printed, users = " ".join(text.lower().split()), document["users"]
+    wait, lost = _time(max(gap["ms"] for gap in users["gaps"].values())), str(_count([users], "lost"))
+    titles = [step["title"].lower() for step in replay["steps"]]
+
+    def figures(pattern):
+        return {
+            "timeline": re.findall(pattern, printed)[:1],
+            "the captions": re.findall(pattern, " ".join(titles))[-1:],
+        }
+
+    waits = figures(rf"longest wait of \S+ ({TIME})") | {
+        "the verdict": re.findall(TIME, shown["verdict"]["detail"]),
+        "the quiz": [shown["questions"][1]["was"]],
+    }
+    losses = figures(r"(\d+|no) acknowledged record(?:s? of|\b(?!s))") | {"the quiz": [shown["questions"][2]["was"]]}
+    outages = figures(rf"took no writes with acks=all for (?:up to )?({TIME})")
+    longest_outage = _time(max(outage["ms"] for outage in users["outages"].values()))
+    return [
+        f"{where} has {found}, and the JSON {expected}"
+        for expected, places in ((wait, waits), (lost, losses), (longest_outage, outages))
+        for where, found in places.items()
+        if [figure.replace("no", "0") for figure in found] != [expected]
+    ]
+
+
 def of_incident(values, incident) -> Iterator[str]:
     """Yield what the page gets wrong about the reply to the request `incident`, which has each `timeline --json`."""
     members = sorted([*incident["reports"], *incident["stops"]], key=lambda report: report["t_ns"])

@@ -2,11 +2,13 @@
 
 import json
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
 from starlette.requests import Request
 
+from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.dashboard.feed import Feed
 from brokerdemo.dashboard.live_view import LiveView
 from brokerdemo.dashboard.server import COMMANDS, _Routes
@@ -71,3 +73,16 @@ def test_a_command_for_a_stopped_cluster_does_not_name_its_socket(tmp_path, monk
     monkeypatch.setenv("BROKERDEMO_HOME", str(tmp_path))
     response = respond(Feed("default"), verb="kill", target=1)
     assert json.loads(response.body)["error"] == {"what": "the cluster is not running", "do": "brokerdemo up"}
+
+
+@pytest.mark.parametrize(
+    ("code", "restarted", "status_code"),
+    [(Code.TIMED_OUT, [{"broker": 1}], 200), (Code.TIMED_OUT, [], 409), (Code.ENVIRONMENT, [{"broker": 1}], 409)],
+    ids=["it runs, but cannot get in sync", "it was not started", "it has exited again"],
+)
+def test_a_restart_has_failed_only_if_its_broker_does_not_run(code, restarted, status_code):
+    feed = AsyncMock()
+    feed.client.call.side_effect = ClusterError(
+        code, "broker 1 is not in sync", "", "", result={"restarted": restarted}
+    )
+    assert respond(feed, verb="restart", target=1).status_code == status_code

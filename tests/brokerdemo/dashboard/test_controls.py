@@ -3,7 +3,7 @@
 import pytest
 
 from tests.brokerdemo.dashboard.conftest import cut_texts
-from tests.brokerdemo.dashboard.inputs import dead_broker, sample
+from tests.brokerdemo.dashboard.inputs import WRITING, dead_broker, sample
 from tests.brokerdemo.dashboard.pages import LivePage, send, texts
 
 SERVED = "Every partition is served."
@@ -124,3 +124,49 @@ def test_a_broker_has_its_rack_in_its_column(live, page):
     live.view.status["brokers"][0]["rack"] = "<b>a"
     live.show(0)
     assert texts(page, "thead th:nth-of-type(1) .timer") == ["rack <b>a"]
+
+
+def test_the_second_click_of_a_double_click_does_not_press_the_button_that_has_taken_the_place(live, page):
+    kill = page.get_by_role("button", name="Kill broker 1").bounding_box()
+    for state in "dead", "live":
+        with page.expect_response("**/commands"):
+            page.mouse.click(kill["x"] + kill["width"] / 2, kill["y"] + kill["height"] / 2)
+        send(page, {"broker 1": live.view.values["broker 1"] | {"state": state}})
+        page.clock.fast_forward(300)
+        page.mouse.click(kill["x"] + kill["width"] / 2, kill["y"] + kill["height"] / 2)
+        page.clock.fast_forward(1_000)
+    with page.expect_response(lambda response: '"target":2' in (response.request.post_data or "")):
+        page.keyboard.type("p2")
+    assert live.commands == [("kill", 1), ("restart", 1), ("pause", 2)]
+
+
+def test_a_page_whose_server_has_ended_with_the_cluster_does_not_claim_to_know_the_cluster(live, page):
+    send(page, {"cluster": live.view.values["cluster"] | {"state": "stopped"}})
+    page.clock.fast_forward(2_000)
+    page.evaluate("live.again()")
+    assert texts(page, "#title, #detail") == [
+        "The dashboard has ended with its cluster.",
+        "Start it again: brokerdemo dashboard --cluster c",
+    ]
+
+
+def test_all_of_workers_stays_in_view_when_the_other_panels_fill_up(live, page):
+    page.set_viewport_size({"width": 1280, "height": 800})
+    page.keyboard.press("f")
+    for ms in range(0, 5_000, 1_000):
+        live.fail_over(ms, 1, 2, [2, 3])
+        live.check(ms + 100)
+        live.start(ms + 200, 1)
+        live.elect(ms + 300, 1, [1, 2, 3])
+        live.check(ms + 400)
+    live.show(5_000, sample(0, producers={f"shop-{number}": WRITING["shop"] for number in range(8)}) | {"groups": {}})
+    tree, last = (page.locator(selector).last.bounding_box() for selector in (".tree", ".tree .child"))
+    assert last["y"] + last["height"] <= tree["y"] + tree["height"] + 1
+
+
+def test_a_planned_move_is_not_called_a_problem(live, page):
+    page.keyboard.press("f")
+    replicas = [["t", 0, [4, 2, 3, 1]], *(["u", number, [4]] for number in range(20))]
+    live.add(0, "assignment_written", 4, controller_epoch=1, partitions=[], replicas=replicas)
+    live.show(100)
+    assert "1 partition, 1 moving" in texts(page, ".topic small")

@@ -81,6 +81,9 @@ def apply(step: Transition, event: ev.ZnodesRead) -> None:
     for name, stored in event.get("partitions", {}).items():
         key = TopicPartition.parse(name)
         step.put_partition(key, None if stored is None else with_znodes(step.state.partition(key), stored, t_ns))
+    if "configs" in event:
+        step.state.settings.written |= event["configs"]
+        step.note_condition()
 
 
 def _is_replaced(state: State, broker: int, epoch: int, port: int) -> bool:
