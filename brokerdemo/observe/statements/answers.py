@@ -45,33 +45,33 @@ def users_of(reports: Reports, t0_ns: int = 0) -> UsersReport:
     All answers are derived from the result, and `timeline --json` prints it. Overlapping members report the same losses
     and outages, which count once.
     """
-    having = [report for report in reports if "users" in report]
-    users = [report["users"] for report in having]
+    users = [report["users"] for report in reports if "users" in report]
     lost = distinct(loss for each in users for loss in each["lost"])
-    lost_after = distinct(loss for each in users for loss in each["lost_after"])
+    lost_after = distinct(loss for each in users for loss in each.get("lost_after", ()))
 
     def worst_outages(field: Literal["outages", "outages_after"]) -> dict[str, PartitionOutage]:
         outages: list[tuple[str, PartitionOutage]] = [
             (name, {**outage, "began_ms": round(outage["began_ms"] + (report["t_ns"] - t0_ns) / NS_PER_MS, 3)})
-            for report in having
+            for report in reports
+            if "users" in report
             for name, outage in report["users"][field].items()
         ]
         return dict(sorted(outages, key=lambda item: _severity(item[1])))
 
-    silences = [each["silences"] for each in users]
+    silences, groups = [each.get("silences", {}) for each in users], [each.get("groups", {}) for each in users]
     return {
         "partitions": max((each["partitions"] for each in users), default=0),
         "counts_acks": all(each["counts_acks"] for each in users),
-        "is_over": all(each["is_over"] for each in users),
+        "is_over": all(each.get("is_over") for each in users),
         "lost": list(lost.values()),
         "lost_after": [loss for key, loss in lost_after.items() if key not in lost],
         "outages": worst_outages("outages"),
         "outages_after": worst_outages("outages_after"),
         "gaps": {name: _longest_wait(own) for name, own in _by_name([each["gaps"] for each in users])},
-        "may_hide_waits": any(each["may_hide_waits"] for each in users),
+        "may_hide_waits": any(each.get("may_hide_waits") for each in users),
         "silences": {name: _longest_silence(own, silences[-1].get(name)) for name, own in _by_name(silences)},
-        "groups": {name: max(own, key=_rank_of_group) for name, own in _by_name([each["groups"] for each in users])},
-        "written": in_display_order({name for each in users for name in each["written"]}),
+        "groups": {name: max(own, key=_rank_of_group) for name, own in _by_name(groups)},
+        "written": in_display_order({name for each in users for name in each.get("written", ())}),
     }
 
 
