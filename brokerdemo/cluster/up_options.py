@@ -431,7 +431,7 @@ class UpOptions:
                 yield (
                     f"topic {topic.name} cannot have {topic.rf} replicas",
                     f"each replica needs its own broker, and there are only {brokers}",
-                    suggest("up", "--topic", f"{topic.name}:{topic.partitions}:{brokers}"),
+                    f"-n {topic.rf}, or {suggest('up', '--topic', f'{topic.name}:{topic.partitions}:{brokers}')}",
                 )
 
     def _coordination_errors(self) -> _Errors:

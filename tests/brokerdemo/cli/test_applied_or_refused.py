@@ -68,6 +68,7 @@ def test_an_empty_value_is_not_taken_for_a_missing_option(option: str, cli: Cli)
         ("up --session-timeout 3s --set session.timeout.ms=9000", "contradicts the session timeout"),
         ("up --set KAFKA_CREATE_TOPICS=a:1:1:compact", "is not a topic"),
         ("up --host 0.0.0.0 --set unclean.leader.election.enable=true", "works on loopback only"),
+        ("up -n 1 --topic t:1:2", "try: -n 2, or"),
         ("up --cluster a --name b", "--cluster and --name both"),
         ("down --all -y --cluster a", "--cluster and --all both"),
         ("topics list --cluster a --bootstrap=127.0.0.1:1", "--cluster and --bootstrap both"),
