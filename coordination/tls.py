@@ -57,7 +57,7 @@ KEYS = frozenset(
 """The keys that `settings_from` reads."""
 
 
-class TlsError(Exception):
+class TlsError(ValueError):
     """The TLS settings are invalid. The message gives the reason and suggests a fix."""
 
 
@@ -242,8 +242,7 @@ def _load_trust(context: ssl.SSLContext, settings: TlsSettings) -> None:
     where = f"ssl.trustStore.location={settings.trust_store}"
     data = _read(settings.trust_store, where)
     if _type_of(data, settings.trust_store_type, where) == PKCS12:
-        store = _load_pkcs12(data, settings.trust_store_password, where, "ssl.trustStore.password")
-        data = _as_pem((*store.additional_certs, store.cert))
+        data = trusted_in_pkcs12(data, settings.trust_store_password, where, "ssl.trustStore.password")
     try:
         context.load_verify_locations(cadata=data.decode("ascii", "ignore"))
     except ssl.SSLError, ValueError:
@@ -285,11 +284,7 @@ def _key_in_pem(key_store: Path, settings: TlsSettings, where: str) -> Iterator[
     if _type_of(data, settings.key_store_type, where) == PEM:
         yield key_store, password.reveal() if password else b""
         return
-    store = _load_pkcs12(data, password, where, "ssl.keyStore.password")
-    if store.key is None or store.cert is None:
-        raise TlsError(f"{where}: holds no private key with its certificate. Export both into it")
-    pem_password = os.urandom(24).hex().encode()
-    key = store.key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, BestAvailableEncryption(pem_password))
+    pem, pem_password = key_in_pkcs12(data, password, where, "ssl.keyStore.password")
     if hasattr(os, "memfd_create"):
         file: Any = os.fdopen(os.memfd_create("key-store"), "wb")
         path = f"/proc/self/fd/{file.fileno()}"
@@ -297,21 +292,37 @@ def _key_in_pem(key_store: Path, settings: TlsSettings, where: str) -> Iterator[
         file = NamedTemporaryFile()  # noqa: SIM115
         path = file.name
     with file:
-        file.write(key + _as_pem((store.cert, *store.additional_certs)))
+        file.write(pem)
         file.flush()
         yield path, pem_password
 
 
+def trusted_in_pkcs12(data: bytes, password: Secret | None, where: str, password_key: str) -> bytes:
+    """Return the certificates of a PKCS#12 store in PEM. A `TlsError` names the store and its password as given."""
+    store = _load_pkcs12(data, password, where, password_key)
+    return _as_pem((*store.additional_certs, store.cert))
+
+
+def key_in_pkcs12(data: bytes, password: Secret | None, where: str, password_key: str) -> tuple[bytes, bytes]:
+    """Convert a PKCS#12 key store to PEM. Return the text and the random password that encrypts its key."""
+    store = _load_pkcs12(data, password, where, password_key)
+    if store.key is None or store.cert is None:
+        raise TlsError(f"{where}: holds no private key with its certificate. Export both into it")
+    pem_password = os.urandom(24).hex().encode()
+    key = store.key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, BestAvailableEncryption(pem_password))
+    return key + _as_pem((store.cert, *store.additional_certs)), pem_password
+
+
 def _load_pkcs12(data: bytes, password: Secret | None, where: str, password_key: str) -> Any:
     try:
-        return pkcs12.load_pkcs12(data, password.reveal() if password else None)
+        return pkcs12.load_pkcs12(data, (password.reveal() if password else b"") or None)
     except ImportError:
         raise TlsError(
             f"{where}: a PKCS#12 file, and the package cryptography, which reads it, is not installed. "
             "Run pip install cryptography, or convert the file to PEM"
         ) from None
     except ValueError:
-        raise TlsError(f"{where}: not PKCS#12, or the password ({password_key}) does not open it") from None
+        raise TlsError(f"{password_key} does not open {where}, or that file is not PKCS#12") from None
 
 
 def _as_pem(certificates: Iterable[Any]) -> bytes:

@@ -40,8 +40,6 @@ class Diagnostics:
     unknown_keys: tuple[str, ...] = ()
     effective: Mapping[str, str] = field(default_factory=dict)
     """Every setting in effect, with its value or default. Secrets are masked."""
-    did_you_mean: Mapping[str, str] = field(default_factory=dict)
-    """Maps each of the first unknown keys to the most similar known key."""
     keys_without_effect: tuple[str, ...] = ()
     """Keys that Apache ZooKeeper knows and this server ignores."""
     warnings: tuple[str, ...] = ()
@@ -63,8 +61,8 @@ def diagnose(
     used = dict(reader.effective)  # the check of the ignored keys reads further ones
     ignored_config_keys.check_ignored(reader, merged)
     unknown = sorted(key for key in merged if key not in reader.read and not ignored_config_keys.is_known(key))
-    nearest = {key: ignored_config_keys.nearest(key, reader.read) for key in unknown[:KEYS_NAMED_MAX]}
-    for key, near in nearest.items():
+    for key in unknown[:KEYS_NAMED_MAX]:
+        near = ignored_config_keys.nearest(key, reader.read)
         if near in applied or key.startswith("ssl."):
             raise ConfigError(
                 f"{key} is unknown. " + (f"Did you mean {near}?" if near else "Correct it, or remove it.")
@@ -85,7 +83,6 @@ def diagnose(
         properties={key: _masked(key, value, unused) for key, value in properties.items()},
         unknown_keys=tuple(unknown),
         effective={key: value if key in _NO_SECRETS else _masked(key, value) for key, value in used.items()},
-        did_you_mean={key: name for key, name in nearest.items() if name is not None},
         keys_without_effect=tuple(ignored),
         warnings=(*warnings, *_warnings(merged, ensemble_keys, zoo_cfg, named)),
     )

@@ -238,8 +238,7 @@ def _first(items: Sequence[str]) -> list[str]:
 
 def _log_ignored_settings(diagnostics: Diagnostics, server_log: ServerLog) -> None:
     for key in _first(diagnostics.unknown_keys):
-        hint = {"did_you_mean": diagnostics.did_you_mean[key]} if key in diagnostics.did_you_mean else {}
-        server_log.write("config_unknown_key", key=key, **hint)
+        server_log.write("config_unknown_key", key=key)
     for warning in _first(diagnostics.warnings):
         server_log.write("config_without_effect", what=warning)
     if diagnostics.keys_without_effect:
@@ -275,9 +274,7 @@ def check(config: Config) -> Iterator[str]:
         yield from (f"  {key}" for key in _first(diagnostics.keys_without_effect))
     if diagnostics.unknown_keys:
         yield "unknown, and ignored:"
-        for key in _first(diagnostics.unknown_keys):
-            near = diagnostics.did_you_mean.get(key)
-            yield f"  {key}" + (f" (did you mean {near}?)" if near else "")
+        yield from (f"  {key}" for key in _first(diagnostics.unknown_keys))
     if diagnostics.warnings:
         yield "warnings:"
         yield from (f"  {warning}" for warning in _first(diagnostics.warnings))

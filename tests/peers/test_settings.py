@@ -45,7 +45,7 @@ def test_a_topic_can_be_copied_with_all_its_defaults(version: str) -> None:
 
 def is_refused(name: str, text: str) -> bool:
     variable = f"KAFKA_{name.upper().replace('.', '_')}"
-    return bool(SETTINGS.check(CLUSTER, select(CLUSTER, {variable: text}, like_kafka=False).config)[1])
+    return bool(SETTINGS.check(CLUSTER, select(CLUSTER, {variable: text}).config)[1])
 
 
 def test_every_setting_is_classified(defaults: dict[str, str]) -> None:

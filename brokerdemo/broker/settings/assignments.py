@@ -41,19 +41,21 @@ def unreadable_error(unreadable: Sequence[str], rejected: Sequence[Rejected]) ->
 
 def stored_name(name: str) -> str:
     """Return the setting for which a container's variable or Kafka's name stands. Keep any other name."""
-    ours = OTHER_NAMES.get(name.replace("KAFKA_CFG_", "KAFKA_")) or OTHER_NAMES.get(dotted(name)) or dotted(name)
-    return ours if ours in SETTINGS else name
+    return _other_name(name) or (dotted(name) if dotted(name) in SETTINGS else name)
+
+
+def _other_name(name: str) -> str:
+    return OTHER_NAMES.get(name.replace("KAFKA_CFG_", "KAFKA_")) or OTHER_NAMES.get(dotted(name), "")
 
 
 def as_texts(settings: Mapping[str, Any]) -> dict[str, str]:
     """Convert names and values to those that are stored: `session.timeout=2s` becomes `session.timeout.ms=2000`.
 
-    Of two spellings of one name, the last wins. Raise a usage error if two different names of a setting disagree.
+    Kafka's own names are kept, because the result may be sent to Apache Kafka.
     """
     config: dict[str, str] = {}
-    by_name: dict[str, dict[str, str]] = {}
     for written, value in settings.items():
-        name, text = stored_name(written), as_text(value)
+        name, text = dotted(written) if dotted(written) in SETTINGS else written, as_text(value)
         in_ms = name if name.endswith(".ms") else f"{name}.ms"
         if in_ms in SETTINGS and not text.lstrip("-").isdigit():
             try:
@@ -61,12 +63,6 @@ def as_texts(settings: Mapping[str, Any]) -> dict[str, str]:
             except ValueError:
                 pass  # validation reports the invalid value later
         config[name] = text
-        if name in OTHER_NAMES.values():
-            by_name.setdefault(name, {})[dotted(written).removesuffix(".ms")] = text
-    for name, texts in by_name.items():
-        if len(set(texts.values())) > 1:
-            names = " and ".join(written for written in settings if dotted(written).removesuffix(".ms") in texts)
-            raise ClusterError(Code.USAGE, f"{names} differ", f"each of them sets {name} here", "keep only one")
     return config
 
 
@@ -105,15 +101,20 @@ class Selection(NamedTuple):
     """A sentence that names all settings which have no effect, or an empty string."""
 
 
-def select(scope: str, settings: Mapping[str, Any], *, like_kafka: bool = False) -> Selection:
+def select(scope: str, settings: Mapping[str, Any]) -> Selection:
     """Convert settings as `as_texts` does, and leave out those of Kafka's brokers and images that are ignored here.
 
     Raise a usage error if there are too many settings.
     """
     check_count(len(settings))
-    config = as_texts(settings)
     if scope not in (CLUSTER, BROKER):
-        return Selection(config, "")
+        return Selection(as_texts(settings), "")
+    config = as_texts({name: value for name, value in settings.items() if not _other_name(name)})
+    for other in filter(_other_name, settings):
+        ((name, text),) = as_texts({stored_name(other): settings[other]}).items()
+        if config.setdefault(name, text) != text:
+            what = f"{other} sets {name} here, which another line sets to another value"
+            raise ClusterError(Code.USAGE, what, "", "keep only one of the two")
     written = {stored_name(name): name for name in settings}
     by_remark: dict[str, list[str]] = {"": []}
     for name, text in list(config.items()):

@@ -14,11 +14,11 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
-lazy from cryptography.hazmat.primitives.serialization import BestAvailableEncryption, Encoding, PrivateFormat, pkcs12
-
 from brokerdemo.kafka.sasl import MECHANISMS
 from coordination.auth import sasl
+from coordination.secret import Secret
 from coordination.text_files import decode, read_bytes, read_text
+lazy from coordination.tls import key_in_pkcs12, trusted_in_pkcs12
 
 type Settings = Mapping[str, str]
 
@@ -170,7 +170,8 @@ def _load_trust(context: ssl.SSLContext, settings: Settings) -> None:
             key = "ssl.truststore.location"
             content = read_bytes(place)
             if _is_pkcs12(content, key, place):
-                trusted = _trusted_in_pkcs12(content, settings.get("ssl.truststore.password", ""))
+                password = Secret(settings.get("ssl.truststore.password", "").encode())
+                trusted = trusted_in_pkcs12(content, password, key, "ssl.truststore.password").decode()
             else:
                 trusted = _pem(decode(content, place, errors="ignore"))
         elif (place := settings.get("ssl.ca.location", "probe")) == "probe":
@@ -201,7 +202,8 @@ def _load_key(context: ssl.SSLContext, settings: Settings) -> None:
     elif place := settings.get("ssl.keystore.location"):
         key, content = "ssl.keystore.location", read_bytes(place)
         if _is_pkcs12(content, key, place):
-            pem, password = _key_in_pkcs12(content, settings.get("ssl.keystore.password", ""))
+            of_store = Secret(settings.get("ssl.keystore.password", "").encode())
+            pem, password = map(bytes.decode, key_in_pkcs12(content, of_store, key, "ssl.keystore.password"))
         else:
             pem = decode(content, place, errors="ignore")
     else:
@@ -239,34 +241,3 @@ def _is_pkcs12(content: bytes, key: str, place: str) -> bool:
             f"keytool -importkeystore {files} -deststoretype PKCS12"
         )
     return content.startswith(b"\x30")
-
-
-def _trusted_in_pkcs12(content: bytes, password: str) -> str:
-    try:
-        store = pkcs12.load_pkcs12(content, password.encode() or None)
-    except ImportError:
-        raise _no_cryptography("ssl.truststore.location") from None
-    except ValueError:
-        raise ValueError("ssl.truststore.password does not open ssl.truststore.location") from None
-    held = [*store.additional_certs, *([store.cert] if store.cert is not None else [])]
-    return "".join(entry.certificate.public_bytes(Encoding.PEM).decode() for entry in held)
-
-
-def _key_in_pkcs12(content: bytes, password: str) -> tuple[str, str]:
-    """Convert a PKCS#12 key store to PEM. Return the text and the random password that encrypts its key."""
-    try:
-        key, certificate, others = pkcs12.load_key_and_certificates(content, password.encode() or None)
-    except ImportError:
-        raise _no_cryptography("ssl.keystore.location") from None
-    except ValueError:
-        raise ValueError("ssl.keystore.password does not open ssl.keystore.location") from None
-    if key is None or certificate is None:
-        raise ValueError("ssl.keystore.location holds no private key with its certificate")
-    once = os.urandom(24).hex()
-    encrypted = BestAvailableEncryption(once.encode())
-    pem = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, encrypted)
-    return b"".join((pem, *(link.public_bytes(Encoding.PEM) for link in (certificate, *others)))).decode(), once
-
-
-def _no_cryptography(key: str) -> ValueError:
-    return ValueError(f"{key} is a PKCS#12 file: pip install cryptography brings the package that reads it")

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from brokerdemo.broker.settings.assignments import parse_assignments
+from brokerdemo.broker.settings.assignments import as_changes, parse_assignments
 from brokerdemo.cluster.up_options import TopicSpec, UpOptions
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.testing.harness.control.cluster_arguments import describe
@@ -71,8 +71,12 @@ def test_a_setting_is_applied_under_the_name_that_kafka_or_an_image_has(text: st
     assert options_with(text).selected_settings == (config, "")
 
 
+def test_kafkas_name_is_kept_for_a_cluster_that_may_be_apache_kafka() -> None:
+    assert as_changes({"broker.session.timeout.ms": 9000}) == {"broker.session.timeout.ms": "9000"}
+
+
 def test_two_names_of_one_setting_must_agree() -> None:
-    with pytest.raises(ClusterError, match=r"timeout\.ms and KAFKA_ZOOKEEPER_SESSION_TIMEOUT_MS differ"):
+    with pytest.raises(ClusterError, match=r"KAFKA_ZOOKEEPER_SESSION_TIMEOUT_MS sets .* another value"):
         options_with("broker.session.timeout.ms=9000\nKAFKA_ZOOKEEPER_SESSION_TIMEOUT_MS=18000")
 
 

@@ -131,7 +131,7 @@ def test_check_says_what_a_server_would_do(tmp_path: Path, capsys: pytest.Captur
     for line in (
         "clients: 127.0.0.1:2181 (only this machine)",
         "minSessionTimeout=4000",
-        "flushDealy (did you mean flushDelay?)",
+        "flushDealy",
         "maxBatchSize",
     ):
         assert f"  {line}" in said

@@ -173,10 +173,9 @@ def test_log_settings_have_logbacks_names() -> None:
     assert build({}, given, IN_MEMORY).log == LogSettings("warning", "off", Path("/l/zookeeper.log"), 10 << 20, 5)
 
 
-def test_an_unknown_key_is_logged_once_with_a_similar_one() -> None:
+def test_an_unknown_key_that_is_like_no_applied_one_is_only_logged() -> None:
     config = build({"noSuchKeyAtAll": "1", "initlimit": "5"}, {"zookeeper.flushdelay": "9"}, IN_MEMORY)
     assert config.diagnostics.unknown_keys == ("flushdelay", "initlimit", "noSuchKeyAtAll")
-    assert config.diagnostics.did_you_mean == {"flushdelay": "flushDelay", "initlimit": "initLimit"}
 
 
 def test_a_missing_feature_is_a_warning() -> None:
