@@ -69,13 +69,17 @@ def doctor(as_json: opt.Json = False) -> None:
 
 
 def examine() -> Iterator[Check]:
-    """Run all checks. A check that raises an exception is reported as a warning."""
-    checks: list[Callable[[], Iterator[Check]]] = [_system, _files, _directories, _ports, _clusters]
+    """Run all checks. An error that would stop `up` fails its check, and any other exception is a warning."""
+    checks: list[Callable[[], Iterator[Check]]] = [_system, _open_files, _directories, _ports, _clusters]
     for check in checks:
+        name = check.__name__.replace("_", " ").strip()
         try:
             yield from check()
         except Exception as error:
-            yield Check(check.__name__.strip("_"), "warn", f"could not be checked: {error}")
+            if isinstance(error, ClusterError) and error.code == Code.ENVIRONMENT:
+                yield Check(name, "fail", f"{error.what}: {error.why}", error.do)
+            else:
+                yield Check(name, "warn", f"could not be checked: {error}")
 
 
 def _system() -> Iterator[Check]:
@@ -91,11 +95,9 @@ def _system() -> Iterator[Check]:
     yield Check("load", "warn" if busy else "ok", f"{load:.1f}", "measure on a less busy machine" if busy else "")
 
 
-def _files() -> Iterator[Check]:
-    try:
-        yield Check("open files", "ok", host.check_open_files(len(UpOptions().ids)))
-    except ClusterError as error:
-        yield Check("open files", "fail", f"{error.what}: {error.why}", error.do)
+def _open_files() -> Iterator[Check]:
+    usual = UpOptions()
+    yield Check("open files", "ok", host.check_open_files(len(usual.ids), usual.replicas_per_broker))
 
 
 def _directories() -> Iterator[Check]:

@@ -180,8 +180,7 @@ class Startup:
         """Raise ClusterError if a port is in use, or if processes may open too few files."""
         options = self._options
         host.check_ports_free(options.host, {0: ""})  # check the address itself before choosing ports on it
-        replicas = sum(topic.partitions * min(topic.rf, len(options.ids)) for topic in options.initial_topics)
-        host.check_open_files(len(options.ids), math.ceil(replicas / len(options.ids)))
+        host.check_open_files(len(options.ids), options.replicas_per_broker)
         users = options.port_users({place: f"broker {broker}" for place, broker in enumerate(options.ids)})
         for address in {options.host, options.plaintext_host}:
             host.check_ports_free(address, users)

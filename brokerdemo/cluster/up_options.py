@@ -1,5 +1,6 @@
 """The options of `brokerdemo up`: their names, defaults, help texts, parsers and validation."""
 
+import math
 import os
 import re
 from collections.abc import Callable, Iterator, Mapping
@@ -577,6 +578,12 @@ class UpOptions:
             return (DEFAULT_TOPIC.on(len(self.ids)),)
         # With `connect`, the brokers of other hosts may hold the other replicas.
         return topics if self.connect else tuple(topic.on(len(self.ids)) for topic in topics)
+
+    @property
+    def replicas_per_broker(self) -> int:
+        """How many replicas of the initial topics a broker gets."""
+        brokers = len(self.ids)
+        return math.ceil(sum(topic.partitions * min(topic.rf, brokers) for topic in self.initial_topics) / brokers)
 
     @property
     def written_topics(self) -> tuple[TopicSpec, ...] | None:

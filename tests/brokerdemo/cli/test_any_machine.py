@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from brokerdemo.cluster import state_dir
+from brokerdemo.common.errors import ClusterError, Code
 from tests.brokerdemo.cli.conftest import FAULT, STATUS, Cli, Fake, Ran, Rejection, in_a_process, stop_all_clusters
 
 Limited = Callable[[str, str], Ran]
@@ -44,11 +45,21 @@ def test_a_low_open_file_limit_is_reported_with_the_fix(limited: Limited) -> Non
     rejected = limited("-n 100", "up -n 5 -d --base-port auto")
     assert rejected.code == 7
     assert "only 100 files" in rejected.err
-    assert "ulimit -n 172" in rejected.err  # unlike doctor, `up` also counts the replicas
+    assert "ulimit -n 172" in rejected.err
     checked = limited("-n 100", "doctor")
     assert checked.code == 7
     assert "[FAIL] open files" in checked.out
-    assert "ulimit -n 168" in checked.out
+    assert "ulimit -n 172" in checked.out
+
+
+def test_doctor_fails_where_up_would(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> None:
+    def homeless() -> Path:
+        raise ClusterError(Code.ENVIRONMENT, "this user has no home directory")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(state_dir, "home", homeless)
+        checked = cli("doctor")
+    assert (checked.code, "[FAIL] directories" in checked.out) == (7, True)
 
 
 @pytest.mark.processes
