@@ -11,6 +11,7 @@ from brokerdemo.broker.settings.assignments import select
 from brokerdemo.broker.settings.definitions import SETTINGS
 from brokerdemo.broker.settings.like_kafka import LIKE_KAFKA_SETTINGS
 from brokerdemo.broker.settings.model import CLUSTER, TOPIC
+from brokerdemo.broker.settings.names import OTHER_NAMES
 from brokerdemo.broker.settings.unsupported import classify
 from coordination.testing import apache
 
@@ -49,7 +50,7 @@ def is_refused(name: str, text: str) -> bool:
 
 
 def test_every_setting_is_classified(defaults: dict[str, str]) -> None:
-    applied = {setting.name for setting in SETTINGS.all() if CLUSTER in setting.scopes}
+    applied = {setting.name for setting in SETTINGS.all() if CLUSTER in setting.scopes} | OTHER_NAMES.keys()
     assert [name for name in defaults.keys() - applied if classify(name, "1") is None] == []
 
 
