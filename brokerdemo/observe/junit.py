@@ -45,7 +45,7 @@ def document(suites: Iterable[Suite]) -> str:
 
 def _element(suite: Suite) -> ElementTree.Element:
     results = [case.result for case in suite.cases]
-    counts = {"failures": "failure", "errors": "error", "skipped": "skipped"}
+    counts: dict[str, CaseResult] = {"failures": "failure", "errors": "error", "skipped": "skipped"}
     totals = {"tests": str(len(results))} | {name: str(results.count(result)) for name, result in counts.items()}
     element = ElementTree.Element("testsuite", {"name": suite.name, **totals, "time": f"{suite.seconds:.3f}"})
     if suite.properties is not None:
