@@ -6,7 +6,7 @@ After `down` they read events.ndjson in the cluster's state directory. The next 
 import os
 import re
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from datetime import datetime
 from pathlib import Path
 from typing import Annotated, Any, NamedTuple
@@ -23,11 +23,10 @@ from brokerdemo.common.suggestions import suggest
 from brokerdemo.observe import event_line
 lazy from brokerdemo.cluster.event_requests import own_changes
 lazy from brokerdemo.dashboard.recording import Recording, page_with
-lazy from brokerdemo.observe.fault_report import FaultReport, IncidentReport, StopReport
+lazy from brokerdemo.observe.fault_report import FaultReport, IncidentReport, MemberReport
 lazy from brokerdemo.observe.incident import all_changes, incident_of, rows_of, summarised_changes
 lazy from brokerdemo.observe.model.cluster_model import ClusterModel
-lazy from brokerdemo.observe.statements.measurements import Reports
-lazy from brokerdemo.observe.timeline import Timeline, document_of, lines_of, timeline_of, verbose_timeline_of
+lazy from brokerdemo.observe.timeline import Timeline, document_of, id_of, lines_of, timeline_of, verbose_timeline_of
 lazy from brokerdemo.observe.waterfall import draw, render_lines
 
 
@@ -220,17 +219,49 @@ class _Found(NamedTuple):
 
 def _find(name: str, recorded: list[Any] | None, verbose: bool) -> _Found:
     """Return the fault with this id, or else the stop. Raise ClusterError (not found) if there is neither."""
+    model = None if recorded is None else ClusterModel(recorded)
+
+    def report_of(fault: str) -> FaultReport:
+        if model is None:
+            return opt.client().call(verbs.timeline(fault=fault))
+        known = model.fault(fault)
+        # No command brings back a process of a stopped cluster.
+        return {"repair": [], **model.report(known), "events": known.events_of(recorded or ())}
+
     try:
-        own, faults, incident = _live(name, verbose) if recorded is None else _replayed(name, recorded, verbose)
+        own = report_of(name)
     except ClusterError as error:
         if error.code == Code.NOT_FOUND and (stop := _find_stop(name, recorded, verbose)):
             return stop
         raise
-    return _Found(own["fault"], document_of(own, incident), faults, incident, _timeline_of(faults, incident, verbose))
+    return _with_incident(own, of_same_command(own, report_of), model, verbose)
 
 
-def _timeline_of(reports: Reports, incident: IncidentReport | None, verbose: bool) -> Timeline:
-    return verbose_timeline_of(reports, incident) if verbose else timeline_of(reports, incident)
+def _find_stop(name: str, recorded: list[Any] | None, verbose: bool) -> _Found | None:
+    """Return a stop, or None if there is none. Raise ClusterError for an unknown id of a stop or a move."""
+    model = None if recorded is None else ClusterModel(recorded)
+    try:
+        if model is None:
+            report = opt.client().call(verbs.stop_report(stop=name, verbose=verbose))
+        else:
+            report = model.stop_report(model.stop(name))
+            report["changes"] = own_changes(model.stop(name), incident_of(model, model.stop(name), verbose=verbose))
+    except ClusterError as error:
+        if error.code != Code.NOT_FOUND or re.fullmatch(r"[sm]\d+", name):
+            raise
+        return None
+    return _with_incident(report, [], model, verbose)
+
+
+def _with_incident(own: MemberReport, faults: list[FaultReport], model: ClusterModel | None, verbose: bool) -> _Found:
+    """Add a report's incident, from the `model` of a stopped cluster or else from the supervisor."""
+    if model is None:
+        incident = kill.live_incident(opt.client(), id_of(own), verbose=verbose)
+    else:
+        incident = incident_of(model, model.member(id_of(own)), verbose=verbose)
+    select = verbose_timeline_of if verbose else timeline_of
+    command: Sequence[MemberReport] = [*faults] if faults else [own]
+    return _Found(id_of(own), document_of(own, incident), faults, incident, select(command, incident))
 
 
 def _all_events(recorded: list[Any] | None) -> list[Any]:
@@ -261,57 +292,6 @@ def _show_events(found: _Found, recorded: list[Any] | None) -> None:
         since = f"{(event['t_ns'] - t0_ns) / 1e6:+.1f} ms".rjust(11)
         screen.out(screen.look().paint(event_line.line(event, clock=since), event_line.role_of(event)))
     screen.out()
-
-
-def _find_stop(name: str, recorded: list[Any] | None, verbose: bool) -> _Found | None:
-    """Return a stop, or None if there is none. Raise ClusterError for an unknown id of a stop or a move."""
-    try:
-        report, incident = _stop_and_incident(name, recorded, verbose)
-    except ClusterError as error:
-        if error.code != Code.NOT_FOUND or re.fullmatch(r"[sm]\d+", name):
-            raise
-        return None
-    return _Found(
-        report["stop"], document_of(report, incident), [], incident, _timeline_of([report], incident, verbose)
-    )
-
-
-def _stop_and_incident(
-    name: str, recorded: list[Any] | None, verbose: bool
-) -> tuple[StopReport, IncidentReport | None]:
-    if recorded is None:
-        report = opt.client().call(verbs.stop_report(stop=name, verbose=verbose))
-        return report, kill.live_incident(opt.client(), report["stop"], verbose=verbose)
-    model = ClusterModel(recorded)
-    incident = incident_of(model, model.stop(name), verbose=verbose)
-    return {**model.stop_report(model.stop(name)), "changes": own_changes(model.stop(name), incident)}, incident
-
-
-type _Reports = tuple[FaultReport, list[FaultReport], IncidentReport | None]
-"""The report of a fault, the reports of its command, and its incident."""
-
-
-def _live(fault: str, verbose: bool) -> _Reports:
-    client = opt.client()
-    own_report = client.call(verbs.timeline(fault=fault))
-    reports = of_same_command(own_report, lambda name: client.call(verbs.timeline(fault=name)))
-    return own_report, reports, kill.live_incident(client, own_report["fault"], verbose=verbose)
-
-
-def _replayed(fault: str, events: list[Any], verbose: bool) -> _Reports:
-    """Build the supervisor's replies from the recorded events of a stopped cluster."""
-    model = ClusterModel(events)
-
-    def report_of(name: str) -> FaultReport:
-        known = model.fault(name)
-        report = model.report(known)
-        report["events"] = known.events_of(events)
-        report.setdefault("repair", [])  # no command brings back a process of a stopped cluster
-        return report
-
-    own_report = report_of(fault)
-    reports = of_same_command(own_report, report_of)
-    return own_report, reports, incident_of(model, model.fault(fault), verbose=verbose)
 
 
 def _show_changes_and_exit(events: list[Any], verbose: bool) -> None:

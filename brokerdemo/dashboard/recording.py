@@ -18,7 +18,7 @@ from brokerdemo.common.events import JSON
 from brokerdemo.common.moments import STALL_NS
 from brokerdemo.common.samples import ProducerSample
 from brokerdemo.common.visible_text import visible_line
-from brokerdemo.dashboard.outcome import Outcome, outcome_of
+from brokerdemo.dashboard.outcome import Outcome
 from brokerdemo.dashboard.page_state import PageState, Values
 from brokerdemo.dashboard.reactions import Reactions
 from brokerdemo.dashboard.record import Record
@@ -135,7 +135,7 @@ class Recording:
             facts, now_ns = IncidentFacts(first.incident, self.model.state), max(self._polled_ns, self.model.now_ns)
             commands = {record: record.reports(now_ns, self._polled, facts) for record in records}
             reports = sorted(chain.from_iterable(commands.values()), key=lambda report: report["t_ns"])
-            outcome = outcome_of(reports, awaits_moves=self._awaits_moves(first.incident, now_ns))
+            outcome = Outcome(reports, awaits_moves=self._awaits_moves(first.incident, now_ns))
             self._outcomes |= dict.fromkeys(records, outcome)
             losses = self.model.state.losses.latest
             found = (lost for t_ns, lost in losses if first.t0_ns <= t_ns < first.incident.next_ns)

@@ -40,10 +40,10 @@ class Predict {
   }
 
   /** Correct the outcome if it is on the screen. */
-  update(questions) {
-    if (!at("predict").open || !this.compared) return;
-    const { id, then } = this.compared;
-    if (this.answers.get(id).drawn !== JSON.stringify(questions)) this.compare(id, questions, then);
+  update() {
+    const { id, then } = this.compared ?? {};
+    const questions = at("predict").open && faultOf(id)?.questions;
+    if (questions && this.answers.get(id).drawn !== JSON.stringify(questions)) this.compare(id, questions, then);
   }
 
   /** Close the dialog without continuing, because what it asks about is outdated. */

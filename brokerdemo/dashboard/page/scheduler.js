@@ -122,9 +122,8 @@ class ReplayScheduler {
   /** Bring the open replay and the outcome of its questions up to date, such as after the replicas have moved. */
   refresh() {
     const { name, id, edition } = this.state;
-    if (name !== SHOWN || !faultOf(id)) return;
-    if (edition !== editionOf(id)) this.show(this.state);
-    predict.update(faultOf(id).questions);
+    if (name === SHOWN && faultOf(id) && edition !== editionOf(id)) this.show(this.state);
+    predict.update();
   }
 
   /** Give the player the replay of a state. If that is SHOWN already, the player goes on with the new edition. */

@@ -159,7 +159,7 @@ def test_all_of_workers_stays_in_view_when_the_other_panels_fill_up(live, page):
         live.start(ms + 200, 1)
         live.elect(ms + 300, 1, [1, 2, 3])
         live.check(ms + 400)
-    live.show(5_000, sample(0, producers={f"shop-{number}": WRITING["shop"] for number in range(8)}) | {"groups": {}})
+    live.show(5_000, sample(0, producers={f"shop-{number}": WRITING["shop"] for number in range(16)}) | {"groups": {}})
     tree, last = (page.locator(selector).last.bounding_box() for selector in (".tree", ".tree .child"))
     assert last["y"] + last["height"] <= tree["y"] + tree["height"] + 1
 

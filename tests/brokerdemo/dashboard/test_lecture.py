@@ -97,7 +97,7 @@ def test_the_projector_shows_what_the_plan_promises(lecture, page, tmp_path):
 
     # Minute 30: a new cluster, with death certificates.
     lecture.type("down")
-    lecture.sees("The cluster is stopped.")
+    lecture.sees("The dashboard has ended with its cluster.")
     lecture.type("up")
     assert "is gone: the process exited" in lecture.type("kill")
     lecture.sees(r"Broker \d exits.", "the kernel proves the death")
@@ -128,5 +128,5 @@ def test_the_projector_shows_what_the_plan_promises(lecture, page, tmp_path):
     assert re.search(r"acks=all: 0 of [1-9]", lecture.type("--acks all"))
     lecture.sees(r"Broker \d is")
     lecture.type("down")
-    lecture.sees("The cluster is stopped.")
+    lecture.sees("The dashboard has ended with its cluster.")
     assert lecture.commands == []
