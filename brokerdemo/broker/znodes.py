@@ -912,6 +912,10 @@ class ReassignRequest:
                 raise ZnodeValueError(znode, f"partitions[{index}]", list(where), "the partition is named twice")
             if not replicas:
                 raise ZnodeValueError(znode, f"partitions[{index}].replicas", [], "a partition needs a replica")
+            for key, given in of.rest().items():
+                if key != "log_dirs" or given != ["any"] * len(replicas):
+                    reason = 'the only other field is log_dirs, with "any" for each replica'
+                    raise ZnodeValueError(znode, f"partitions[{index}].{key}", given, reason)
             partitions[where] = replicas
         rebalance = read.flag("rebalance")
         if not partitions and not rebalance:

@@ -1,10 +1,9 @@
 """The metrics of how evenly the live brokers share the users' partitions, and of how long it took to get there."""
 
-from collections import Counter
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from brokerdemo.broker.core.controller.placement import spread_evenly
+from brokerdemo.broker.core.controller.placement import spread_evenly, spread_of
 from brokerdemo.common.durations import NS_PER_MS
 from brokerdemo.common.topic_partition import PartitionKey, TopicPartition
 from brokerdemo.observe.metrics import BUILT_IN, Value
@@ -16,18 +15,15 @@ DISTURBANCES: Final = frozenset({"kill", "pause", "inject", "restart", "add", "r
 
 
 def spreads(view: View) -> dict[str, Value]:
-    """Compute `replica_spread` and `leader_spread`."""
-    rows = [row for _name, row in view.partitions()]
+    """Compute `replica_spread` and `leader_spread`: the largest difference in one topic, or in the totals."""
+    rows = {TopicPartition.parse(name): row for name, row in view.partitions()}
     if not rows or not view.live:
         why = "no broker is live" if rows else BUILT_IN["replica_spread"].missing
         return dict.fromkeys(("replica_spread", "leader_spread"), why)
-    replicas = Counter(broker for row in rows for broker in row["replicas"])
-    leaders = Counter(row["leader"] for row in rows)
-
-    def spread(counts: Counter[int]) -> int:
-        return max(counts[broker] for broker in view.live) - min(counts[broker] for broker in view.live)
-
-    return {"replica_spread": spread(replicas), "leader_spread": spread(leaders)}
+    return {
+        "replica_spread": spread_of({key: row["replicas"] for key, row in rows.items()}, view.live),
+        "leader_spread": spread_of({key: [row["leader"]] for key, row in rows.items()}, view.live),
+    }
 
 
 class Balancing(NamedTuple):

@@ -13,7 +13,8 @@ import trio
 
 import coordination
 from brokerdemo.broker import znodes
-from brokerdemo.broker.core.controller.moves.drains import drain_obstacle, off_brokers
+from brokerdemo.broker.core.controller.moves.drains import drain_obstacle
+from brokerdemo.broker.core.controller.placement import replace_brokers
 from brokerdemo.cluster import damaged_logs, obstacles
 from brokerdemo.cluster.cluster_state import ClusterState, Registration
 from brokerdemo.cluster.context import ClusterContext
@@ -164,7 +165,7 @@ async def _request_moves(
         return
     moves: Mapping[PartitionKey, tuple[int, ...]] = _fewer_prober_replicas(state, ids, prober_replicas_min)
     if not moves and state.controller.broker not in context.brokers.by_id:
-        moves = off_brokers(state.targets, state.racks, ids).assignments
+        moves = replace_brokers(state.targets, state.racks, ids).assignments
     if moves:
         async with context.coordination.client("remove") as zk:
             with suppress(coordination.NodeExistsError):  # an earlier request is still pending

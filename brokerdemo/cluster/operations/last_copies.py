@@ -9,7 +9,7 @@ from contextlib import suppress
 
 import coordination
 from brokerdemo.broker import znodes
-from brokerdemo.broker.core.controller.moves.drains import off_brokers
+from brokerdemo.broker.core.controller.placement import replace_brokers
 from brokerdemo.broker.storage.log_directory import is_log_directory
 from brokerdemo.cluster import obstacles
 from brokerdemo.cluster.cluster_state import ClusterState
@@ -132,7 +132,7 @@ def _plan(
         raise _refusal(ids, keys, "no other broker is running that could take the records", [suggest("add")])
     # A move that is in progress is superseded, also if it goes to a broker that has died.
     gone = {broker for target in stranded.values() for broker in target}
-    return dict(off_brokers(stranded, racks, gone).assignments) if stranded else {}
+    return dict(replace_brokers(stranded, racks, gone).assignments) if stranded else {}
 
 
 def _refusal(ids: frozenset[int], keys: list[TopicPartition], why: str, repairs: list[str]) -> ClusterError:

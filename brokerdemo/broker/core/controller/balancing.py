@@ -5,24 +5,32 @@ can leave an imbalance which only a chain of moves repairs. Example: broker 1 ha
 already holds every partition that broker 1 could give up. Broker 1 then passes one partition to broker 2, and broker 2
 passes another to broker 3.
 
-Finding such chains is a minimum-cost flow problem, which is solved by cancelling negative cycles. Nodes are brokers,
-and an arc from one to another is a partition that could move its replica that way. The cost is the sum of the squared
-loads first, and the number of copies second. The placement is optimal when no negative cycle is left. Racks restrict
-the arcs, so with racks the result is a good local optimum.
+Finding such chains is a minimum-cost flow problem, which is solved by cancelling negative cycles. A node is a load:
+that of one topic on a broker, or the broker's total. An arc between two loads of a topic is a partition that could move
+its replica that way, and a chain continues in another topic by way of a broker's total:
+
+    total of 1 -> orders on 1 -> orders on 2 -> total of 2 -> clicks on 2 -> clicks on 3 -> total of 3
+
+The cost is the sum of the squared loads of each topic first, that of the squared totals second, and the number of
+copies third. The placement is optimal, among those with the best rack spread, when no negative cycle is left.
+
+Bellman-Ford finds the cycles. It relaxes the arcs of one topic after the other, stops at the first cycle, and starts
+again at that topic. So a cycle costs about as much in a cluster of many topics as in a cluster of one.
 """
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections import Counter, defaultdict
+from collections.abc import Collection, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass
-from heapq import heappop, heappush
-from itertools import chain
+from itertools import zip_longest
+from operator import attrgetter
 
-SMALL_GRAPH_NODES = 16  # in a larger graph, Bellman-Ford stops at the first cycle that has formed
+GOLDEN_RATIO = 0.618034
 
 
 @dataclass(slots=True)
 class Demand:
-    """One partition's need for `count` distinct brokers out of `allowed`.
+    """One partition's need for `count` distinct brokers out of `allowed`, of which the first wins a tie.
 
     Attributes:
         kept: Further brokers that the partition keeps in any case. They count for the load and the rack spread.
@@ -30,232 +38,311 @@ class Demand:
     """
 
     count: int
-    allowed: AbstractSet[int]
+    allowed: Sequence[int]
     kept: AbstractSet[int] = frozenset()
     current: AbstractSet[int] = frozenset()
+    topic: str = ""
 
 
 def balance(
-    demands: Collection[Demand], racks: Mapping[int, str], other_loads: Mapping[int, int] | None = None
+    demands: Sequence[Demand], racks: Mapping[int, str], other_loads: Mapping[int, int] = frozendict()
 ) -> list[set[int]]:
     """Return the brokers for each demand, including the kept ones. The result depends on the order of the demands.
 
-    `racks` has the rack of every allowed broker. `other_loads` is for a new topic: among equally even placements, the
-    brokers with the lowest load from other topics are preferred.
+    `racks` has the rack of every allowed broker. `other_loads` count for the brokers' totals.
     """
-    return _Search(demands, racks, other_loads).run()
-
-
-def keeps_rack_spread(brokers: Collection[int], source: int, target: int, racks: Mapping[int, str]) -> bool:
-    """Return True if a partition on `brokers` is spread over the racks no worse with `target` in place of `source`."""
-    if racks[source] == racks[target]:
-        return True
-    used = [racks.get(broker) for broker in brokers]
-    return used.count(racks[target]) < used.count(racks[source])
+    partitions = [_Partition(demand, {*demand.kept, *demand.current}) for demand in demands]
+    _Search(partitions, racks, other_loads).run()
+    return [partition.brokers for partition in partitions]
 
 
 @dataclass(slots=True)
 class _Partition:
     """A demand and the brokers that the search has given it so far, including the kept ones."""
 
-    index: int
     demand: Demand
     brokers: set[int]
 
 
-@dataclass(slots=True)
-class _Arc:
-    """The move of one replica of `partition` from the broker `source` to the broker `target`.
+@dataclass(slots=True, eq=False)
+class _Load:
+    """A node of the graph: the replicas of one topic on a broker, or of all. Its cost is `weight * count**2`.
 
-    The extra node None closes a chain of moves into a cycle. Its arcs have no partition, and carry the cost of the
-    loads: the arc from None takes a replica off the chain's first broker, and the arc to None adds one to its last.
+    A set of partitions is a bit mask over `_Topic.partitions`, so that one operation finds all that can take an arc.
+
+    Attributes:
+        adding: The cost of one more replica. Removing one costs `2 * weight - adding`.
+        movable: The partitions that can leave the broker.
+        vacant: The partitions that can move to the broker.
+        current: The partitions that the broker can have without a copy.
+        distance: The cost of the cheapest chain so far that brings a replica here.
+        previous: The node before this one in that chain.
+        via: The partitions of which one takes the arc from `previous`. None do to or from a total.
     """
 
-    source: int | None
-    target: int | None
-    cost: int
-    partition: _Partition | None = None
+    broker: int
+    rack: str
+    weight: int
+    adding: int
+    topic: _Topic | None = None
+    movable: int = 0
+    vacant: int = 0
+    current: int = 0
+    distance: int = 0
+    previous: _Load | None = None
+    via: int = 0
+
+
+type _Arcs = dict[_Load, tuple[int, int]]
+"""The nodes to which one node offers a cheaper chain, each with its new `distance` and `via`."""
+
+
+class _Topic:
+    """The partitions of a topic that have a choice of brokers, and the topic's load on each broker."""
+
+    def __init__(self, partitions: list[_Partition], totals: Mapping[int, _Load], weight: int) -> None:
+        self.partitions = [partition for partition in partitions if partition.demand.count]
+        self.loads = {broker: _Load(broker, total.rack, weight, weight, self) for broker, total in totals.items()}
+        self.nodes = [*zip(self.loads.values(), totals.values(), strict=True)]
+        """Each load, with the total of its broker."""
+        self.weight, self._totals = weight, totals
+        self._has_racks = len({total.rack for total in totals.values()}) > 1
+        self._crowded: dict[str, list[int]] = defaultdict(list)
+        """For each rack, the partitions that have more than 0 replicas in it, more than 1, and so on."""
+        for broker, count in Counter([broker for partition in partitions for broker in partition.brokers]).items():
+            if broker in totals:
+                self._count(broker, count)
+
+    # --- the first placement
+
+    def fill(self) -> None:
+        """Give each partition its missing replicas, and the best rack spread that it can have."""
+        for partition in self.partitions:
+            demand = partition.demand
+            for _ in range(demand.count - len(demand.current)):
+                self._add(partition, self._best_target(partition))
+            while self._has_racks and demand.current and self._spread_over_racks(partition):
+                pass
+
+    def _spread_over_racks(self, partition: _Partition) -> bool:
+        """Move a replica out of the partition's most crowded rack, if that improves its rack spread."""
+        used = self._racks_of(partition)
+        if len(set(used)) == len(used) or partition.brokers.issuperset(partition.demand.allowed):
+            return False
+        source = max(sorted(partition.brokers - partition.demand.kept), key=lambda broker: self._rank(broker, used))
+        target = self._best_target(partition)
+        if used.count(self.loads[source].rack) - used.count(self.loads[target].rack) <= 1:
+            return False
+        self._move(partition, source, target)
+        return True
+
+    def _best_target(self, partition: _Partition) -> int:
+        used = self._racks_of(partition)
+        candidates = [broker for broker in partition.demand.allowed if broker not in partition.brokers]
+        return min(candidates, key=lambda broker: self._rank(broker, used))
+
+    def _rank(self, broker: int, used_racks: list[str]) -> tuple[int, int, int]:
+        load = self.loads[broker]
+        return used_racks.count(load.rack), load.adding, self._totals[broker].adding
+
+    def _racks_of(self, partition: _Partition) -> list[str]:
+        return [self.loads[b].rack for b in partition.brokers if b in self.loads] if self._has_racks else []
+
+    # --- the arcs
+
+    def index(self) -> None:
+        """Fill the bit masks, which only the search for chains needs."""
+        for number, partition in enumerate(self.partitions):
+            demand, bit = partition.demand, 1 << number
+            for broker in demand.current:
+                self.loads[broker].current |= bit
+            for broker in partition.brokers - demand.kept:
+                self.loads[broker].movable |= bit
+            for broker in demand.allowed:
+                if broker not in partition.brokers:
+                    self.loads[broker].vacant |= bit
+            if self._has_racks:
+                self._index_racks(partition, bit)
+
+    def _index_racks(self, partition: _Partition, bit: int) -> None:
+        used = self._racks_of(partition)
+        for rack in set(used):
+            levels = self._crowded[rack]
+            levels += [0] * (len(used) - len(levels))
+            for level in range(used.count(rack)):
+                levels[level] |= bit
+
+    def arcs_from(self, source: _Load) -> _Arcs:
+        """Return the moves that shorten a chain. A move costs 1 if it adds a copy, and -1 if it saves one."""
+        arcs = {}
+        copied = source.movable & ~source.current
+        lowest = source.distance - bool(copied)
+        for target in self.loads.values():
+            if target.distance <= lowest or not (able := source.movable & target.vacant):
+                continue
+            if source.rack != target.rack:
+                able &= self._able_to_change_rack(source.rack, target.rack)
+            saving, returning = able & copied, able & target.current
+            via = (saving & returning) or (saving | returning) or able
+            distance = source.distance + 1 - bool(saving & returning) - bool(saving | returning)
+            if via and distance < target.distance:
+                arcs[target] = distance, via
+        return arcs
+
+    def _able_to_change_rack(self, source: str, target: str) -> int:
+        """Return the partitions that have more replicas in the rack `source` than in the rack `target`."""
+        able = 0
+        for in_source, in_target in zip_longest(self._crowded[source], self._crowded[target], fillvalue=0):
+            able |= in_source & ~in_target
+        return able
+
+    def take_arc(self, source: _Load, target: _Load) -> None:
+        """Move the first of the partitions that can take the arc."""
+        bit = target.via & -target.via
+        partition = self.partitions[bit.bit_length() - 1]
+        self._move(partition, source.broker, target.broker)
+        for load in source, target:
+            load.movable ^= bit
+            load.vacant ^= bit
+        for levels in self._crowded.values():
+            levels[:] = [level & ~bit for level in levels]
+        self._index_racks(partition, bit)
+
+    # --- the loads
+
+    def _move(self, partition: _Partition, source: int, target: int) -> None:
+        partition.brokers.remove(source)
+        self._count(source, -1)
+        self._add(partition, target)
+
+    def _add(self, partition: _Partition, broker: int) -> None:
+        assert broker not in partition.brokers, "two replicas of a partition on one broker"
+        partition.brokers.add(broker)
+        self._count(broker, 1)
+
+    def _count(self, broker: int, replicas: int) -> None:
+        for load in self.loads[broker], self._totals[broker]:
+            load.adding += 2 * replicas * load.weight
 
 
 class _Search:
-    def __init__(
-        self, demands: Collection[Demand], racks: Mapping[int, str], other_loads: Mapping[int, int] | None
-    ) -> None:
-        self._partitions = [_Partition(index, demand, set(demand.kept)) for index, demand in enumerate(demands)]
-        self._racks = racks
-        self._has_racks = len(set(racks.values())) > 1
-        self._loads = dict.fromkeys(sorted(racks), 0)
-        for demand in demands:
-            for broker in demand.kept:
-                if broker in racks:
-                    self._loads[broker] += 1
-        # The weights rank the goals: even loads, then even loads from other topics, then few copies.
-        more_than_copies = 2 * sum(demand.count for demand in demands) + 1
-        self._other_loads = {broker: more_than_copies * (other_loads or {}).get(broker, 0) for broker in racks}
-        self._weight = more_than_copies + 2 * max(self._other_loads.values(), default=0)
-        # For each source and target, a heap of (copies, index of a partition). Stale entries are dropped lazily.
-        self._offers: dict[int, dict[int, list[tuple[int, int]]]] = {}
+    def __init__(self, partitions: list[_Partition], racks: Mapping[int, str], other_loads: Mapping[int, int]) -> None:
+        self._partitions = partitions
+        # The weights rank the goals: each is more than all later goals together can gain from a cycle.
+        of_totals = 2 * len(partitions) * len(racks) + 1
+        of_topics = of_totals * (2 * (len(partitions) + max(other_loads.values(), default=0)) + 3)
+        self._totals = {
+            b: _Load(b, racks[b], of_totals, of_totals * (2 * other_loads.get(b, 0) + 1)) for b in sorted(racks)
+        }
+        by_topic = defaultdict(list)
+        for partition in partitions:
+            by_topic[partition.demand.topic].append(partition)
+        self._topics = [_Topic(each, self._totals, of_topics) for each in by_topic.values() if len(each) > 1]
+        # A topic of one partition is even wherever it is, so these are searched together, and only for the totals.
+        if singles := [each[0] for each in by_topic.values() if len(each) == 1]:
+            self._topics.append(_Topic(singles, self._totals, weight=0))
+        self._topics = [topic for topic in self._topics if topic.partitions]
+        self._reached: set[_Topic] = set()
+        """The topics whose distances are those of the search for the next cycle."""
+        self._is_settled = False
+        """False if the distance of a total has changed in this round, so that the topics need another."""
 
-    def run(self) -> list[set[int]]:
-        for partition in self._partitions:
-            self._place_greedily(partition)
-        if not self._is_plainly_optimal():
-            self._cancel_cycles()
-        return [partition.brokers for partition in self._partitions]
+    def run(self) -> None:
+        for topic in self._topics:
+            topic.fill()
+        if self._is_plainly_optimal():
+            return
+        for topic in self._topics:
+            topic.index()
+        self._restart()
+        while not self._is_settled:
+            self._is_settled = True
+            for topic in self._topics:
+                while end := self._relax_topic(topic):
+                    _cancel_cycle(end)
+                    self._restart()
+            # The cycles that remain undo the choices of early topics with those of late ones. Unless the two are mixed,
+            # a round finds only one of them.
+            scattered = sorted(enumerate(self._topics), key=lambda numbered: numbered[0] * GOLDEN_RATIO % 1)
+            self._topics = [topic for _number, topic in scattered]
 
     def _is_plainly_optimal(self) -> bool:
         """Return True if no move can save a copy or improve the loads. That spares most new topics the search."""
         if any(not partition.demand.current <= partition.brokers for partition in self._partitions):
             return False
-        cheapest = min(map(self._cost_of_adding, self._loads), default=0)
-        return all(cheapest + self._cost_of_removing(broker) >= 0 for broker in self._loads)
+        return all(_is_even(loads.values()) for loads in (self._totals, *(topic.loads for topic in self._topics)))
 
-    # --- the first placement
+    def _restart(self) -> None:
+        """Forget all chains. A new one can begin by taking a replica off any broker."""
+        self._reached.clear()
+        self._is_settled = False
+        for total in self._totals.values():
+            total.distance, total.previous = 2 * total.weight - total.adding, None
 
-    def _place_greedily(self, partition: _Partition) -> None:
-        demand = partition.demand
-        for broker in demand.current:
-            self._add(partition, broker)
-        for _ in range(demand.count - len(demand.current)):
-            _crowding, _cost, broker = min(
-                (self._in_rack_of(partition, broker) if self._has_racks else 0, self._cost_of_adding(broker), broker)
-                for broker in demand.allowed - partition.brokers
-            )
-            self._add(partition, broker)
-        if demand.current and self._has_racks and self._shares_a_rack(partition):
-            self._spread_over_racks(partition)
+    def _relax_topic(self, topic: _Topic) -> _Load | None:
+        """Extend the chains through a topic. Return the last node of a negative cycle, if they form one."""
+        sources, twice = [], 2 * topic.weight
+        if topic in self._reached:
+            for load, total in topic.nodes:
+                if (distance := total.distance + twice - load.adding) < load.distance:
+                    if end := _extend(total, {load: (distance, 0)}):
+                        return end
+                    sources.append(load)
+        else:
+            self._reached.add(topic)
+            for load, total in topic.nodes:
+                load.distance, load.previous, load.via = total.distance + twice - load.adding, total, 0
+            sources = [load for load, _total in topic.nodes if load.movable]
 
-    def _spread_over_racks(self, partition: _Partition) -> None:
-        """Move the partition's replicas out of crowded racks for as long as that improves its rack spread."""
-        while improvements := [
-            (-surplus, self._cost_of_adding(target) + self._cost_of_removing(source), source, target)
-            for source in partition.brokers - partition.demand.kept
-            for target in partition.demand.allowed - partition.brokers
-            if (surplus := self._in_rack_of(partition, source) - self._in_rack_of(partition, target)) > 1
-        ]:
-            _surplus, _cost, source, target = min(improvements)
-            self._move(partition, source, target)
+        arrivals: _Arcs = {}
+        pending = dict.fromkeys(sorted(sources, key=attrgetter("distance")))
+        while pending:
+            source = next(iter(pending))
+            del pending[source]
+            if source.movable and (arcs := topic.arcs_from(source)):
+                if end := _extend(source, arcs):
+                    return end
+                arrivals |= arcs
+                pending |= dict.fromkeys(arcs)
 
-    # --- chains of moves
-
-    def _cancel_cycles(self) -> None:
-        self._offers = {source: {target: [] for target in self._loads} for source in self._loads}
-        for partition in self._partitions:
-            self._offer_moves(partition)
-        moves = {source: self._cheapest_moves(source) for source in self._loads}
-        while cycle := _negative_cycle([*self._loads, None], [*self._load_arcs(), *chain(*moves.values())]):
-            if not self._apply(cycle):
-                break
-            # Only a broker that holds or has held one of these partitions has other moves now.
-            touched = {broker for arc in cycle if arc.partition for broker in (arc.source, *arc.partition.brokers)}
-            moves |= {source: self._cheapest_moves(source) for source in moves if source in touched}
-
-    def _offer_moves(self, partition: _Partition) -> None:
-        """Offer each move of a partition, even one that its racks forbid. `_cheapest_moves` drops those."""
-        demand = partition.demand
-        targets = demand.allowed - partition.brokers
-        for source in partition.brokers - demand.kept:
-            offers, saved = self._offers[source], source not in demand.current
-            to_current, to_other = (0 - saved, partition.index), (1 - saved, partition.index)
-            for target in targets:
-                heappush(offers[target], to_current if target in demand.current else to_other)
-
-    def _may_move(self, partition: _Partition, source: int, target: int) -> bool:
-        """Return True if the partition is on `source` and not on `target`, and the move keeps its rack spread."""
-        if source not in partition.brokers or target in partition.brokers:
-            return False
-        return not self._has_racks or keeps_rack_spread(partition.brokers, source, target, self._racks)
-
-    def _load_arcs(self) -> Iterator[_Arc]:
-        for broker, load in self._loads.items():
-            yield _Arc(broker, None, self._cost_of_adding(broker))
-            if load:
-                yield _Arc(None, broker, self._cost_of_removing(broker))
-
-    def _cheapest_moves(self, source: int) -> list[_Arc]:
-        """Return the cheapest move from a broker to each other one."""
-        arcs = []
-        for target, offers in self._offers[source].items():
-            while offers:
-                copies, index = offers[0]
-                if self._may_move(partition := self._partitions[index], source, target):
-                    arcs.append(_Arc(source, target, copies, partition))
-                    break
-                heappop(offers)
-        return arcs
-
-    def _apply(self, cycle: list[_Arc]) -> bool:
-        """Make all moves of the cycle and return True, or make none."""
-        moved: list[tuple[_Partition, int, int]] = []
-        for arc in cycle:
-            if arc.partition is None or arc.source is None or arc.target is None:
-                continue
-            if not self._may_move(arc.partition, arc.source, arc.target):
-                # With racks, the first of two moves of a partition can make the second invalid.
-                for partition, source, target in reversed(moved):
-                    self._move(partition, target, source)
-                return False
-            self._move(arc.partition, arc.source, arc.target)
-            moved.append((arc.partition, arc.source, arc.target))
-        for partition, _source, _target in moved:
-            self._offer_moves(partition)
-        return True
-
-    # --- loads and racks
-
-    def _add(self, partition: _Partition, broker: int) -> None:
-        assert broker not in partition.brokers, "two replicas of a partition on one broker"
-        partition.brokers.add(broker)
-        self._loads[broker] += 1
-
-    def _move(self, partition: _Partition, source: int, target: int) -> None:
-        partition.brokers.remove(source)
-        self._loads[source] -= 1
-        self._add(partition, target)
-
-    def _cost_of_adding(self, broker: int) -> int:
-        """Return the cost of one more replica on the broker: the square of its load grows by 2 * load + 1."""
-        return self._weight * (2 * self._loads[broker] + 1) + self._other_loads[broker]
-
-    def _cost_of_removing(self, broker: int) -> int:
-        return -self._weight * (2 * self._loads[broker] - 1) - self._other_loads[broker]
-
-    def _shares_a_rack(self, partition: _Partition) -> bool:
-        return len({self._racks.get(broker) for broker in partition.brokers}) < len(partition.brokers)
-
-    def _in_rack_of(self, partition: _Partition, broker: int) -> int:
-        """Count the partition's replicas in the rack of `broker`."""
-        rack = self._racks[broker]
-        return sum(1 for holder in partition.brokers if self._racks.get(holder) == rack)
+        last, lowest = None, 0
+        for load in arrivals:
+            total = self._totals[load.broker]
+            if (distance := load.distance + load.adding) < total.distance:
+                self._is_settled = False
+                if end := _extend(load, {total: (distance, 0)}):
+                    return end
+                # A chain that leaves its replica on this broker is a cycle too, through the costs of the two totals.
+                if distance + total.adding < lowest:
+                    last, lowest = total, distance + total.adding
+        return last
 
 
-def _negative_cycle(nodes: Sequence[int | None], arcs: Sequence[_Arc]) -> list[_Arc]:
-    """Return a cycle of arcs whose total cost is negative, or [] if there is none. This is Bellman-Ford."""
-    distance = dict.fromkeys(nodes, 0)
-    arc_to: dict[int | None, _Arc] = {}
-    for passes in range(1, len(nodes) + 1):
-        last_relaxed = None
-        for arc in arcs:
-            if distance[arc.source] + arc.cost < distance[arc.target]:
-                distance[arc.target] = distance[arc.source] + arc.cost
-                arc_to[arc.target] = last_relaxed = arc
-        if last_relaxed is None:
-            return []
-        may_stop = passes == len(nodes) or len(nodes) > SMALL_GRAPH_NODES
-        if may_stop and (cycle := _cycle_behind(last_relaxed.target, arc_to)):
-            return cycle
-    raise AssertionError("an arc that is relaxed in the last pass lies behind a cycle")
+def _is_even(loads: Collection[_Load]) -> bool:
+    lowest = min([load.adding for load in loads], default=0)
+    return all(load.adding <= lowest + 2 * load.weight for load in loads)
 
 
-def _cycle_behind(end: int | None, arc_to: Mapping[int | None, _Arc]) -> list[_Arc]:
-    """Return the cycle that following `arc_to` backwards from `end` runs into, or []. Its cost is negative."""
-    visited = set()
-    while end not in visited:
-        if end not in arc_to:
-            return []
-        visited.add(end)
-        end = arc_to[end].source
-    cycle = [arc_to[end]]
-    while cycle[-1].source != end:
-        cycle.append(arc_to[cycle[-1].source])
-    return cycle[::-1]
+def _extend(source: _Load, arcs: _Arcs) -> _Load | None:
+    """Extend the chain to `source` by the `arcs`. Return the node at which one of them closes a cycle, if any.
+
+    Of several cycles it is the shortest. That never has two moves of one partition which together spoil its rack
+    spread, because the source of the second could then have moved it to the target of the first.
+    """
+    end: _Load | None = source
+    while end is not None and end not in arcs:
+        end = end.previous
+    for target, (distance, via) in arcs.items():
+        target.distance, target.previous, target.via = distance, source, via
+    return end
+
+
+def _cancel_cycle(end: _Load) -> None:
+    """Make the moves of the chain that leads to `end`, from its first node or from `end` itself."""
+    target = end
+    while (source := target.previous) is not None:
+        if target.topic and target.via:
+            target.topic.take_arc(source, target)
+        if source is end:
+            return
+        target = source

@@ -25,6 +25,7 @@ from brokerdemo.broker.znodes import (
     Topic,
     Worker,
 )
+from brokerdemo.common.internal_topics import OWN_TOPICS
 from brokerdemo.common.topic_partition import PartitionKey
 lazy from brokerdemo.common.event_types import AssignmentWritten, ConfigRejected, ControllerEvent, IsrChanged
 
@@ -77,6 +78,12 @@ class TopicView:
         """The brokers in `targets`."""
         return frozenset[int]().union(*self.targets)
 
+    @cached_property
+    def leaving(self) -> dict[int, frozenset[int]]:
+        """For each partition that an operator is moving, the brokers that it is to leave."""
+        moves = ((number, each) for number, each in self.topic.partitions.items() if each.throttle is not None)
+        return {number: frozenset(move.removing).intersection(move.original) for number, move in moves}
+
 
 type Topics = Mapping[str, TopicView]
 type Targets = Mapping[PartitionKey, tuple[int, ...]]
@@ -86,6 +93,11 @@ type Targets = Mapping[PartitionKey, tuple[int, ...]]
 def targets_of(topics: Topics) -> dict[PartitionKey, tuple[int, ...]]:
     """Return each partition's replicas; for a partition that is being reassigned, its target replicas."""
     return {(name, p): a.target for name, topic in topics.items() for p, a in topic.topic.partitions.items()}
+
+
+def leaving_of(topics: Topics) -> dict[PartitionKey, frozenset[int]]:
+    """Return the brokers that each partition is leaving at an operator's request."""
+    return {(name, p): brokers for name, topic in topics.items() for p, brokers in topic.leaving.items()}
 
 
 def holders_of(topics: Topics) -> set[int]:
@@ -211,6 +223,13 @@ class ControllerView:
     def racks(self) -> dict[int, str]:
         """The rack of each broker that may receive replicas: those that are live and are not being drained."""
         return {b: broker.rack for b, broker in sorted(self.brokers.items()) if b not in self.draining.brokers}
+
+    @property
+    def receivers(self) -> dict[int, str]:
+        """The `racks` without the brokers that an operator's moves are emptying of the users' topics."""
+        of_users = {name: topic for name, topic in self.topics.items() if name not in OWN_TOPICS}
+        emptied = set[int]().union(*leaving_of(of_users).values()) - holders_of(of_users)
+        return {broker: rack for broker, rack in self.racks.items() if broker not in emptied}
 
 
 # --- the plan

@@ -2,15 +2,15 @@
 
 Placement is deterministic. The first replica of a partition is its preferred leader. The goals, by priority:
 
-    task                first           second                      third                       fourth
-    new topic           rack spread     balance within the topic    balance over the cluster    even successors
-    replace brokers     fewest moves    rack spread, balance        even successors
-    rebalance           rack spread     balance                     fewest moves                even successors
+    task                first           second                  third                   fourth
+    new topic           rack spread     balance of the topic    balance of the totals   even successors
+    any plan of moves   rack spread     balance of each topic   balance of the totals   fewest moves, even successors
 
 * A partition never has two replicas on one broker, and keeps its replication factor.
-* Replacing brokers that held k replicas takes k moves, provided there are enough brokers to move to.
 * Replicas, and then leaders, are as balanced as these rules allow: the sum of the squared broker loads is minimal, so
-  loads differ by at most one where that is possible. Rack spread takes priority over balance.
+  loads differ by at most one where that is possible. That holds for each topic, because one may have all the traffic.
+* Replacing brokers that held k replicas takes k moves, provided there are enough brokers to move to. Further replicas
+  move only if the live brokers were even, and no choice of those k moves leaves them so.
 * A partition's second replica is its successor. Each leader has every other broker as a successor about equally often,
   so that its partitions spread over all survivors when it dies. A plan pursues this only in the partitions that get a
   copy or another leader. All others keep their order.
@@ -21,33 +21,32 @@ Each task chooses the replicas and then the leaders among them with `balancing.p
 Kafka counterpart: StripedReplicaPlacer and ReplicaAssignor.
 """
 
-from collections.abc import Callable, Container, Mapping, Sequence
+from collections import defaultdict
+from collections.abc import Collection, Container, Mapping, Sequence
 from collections.abc import Set as AbstractSet
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
+from typing import Final
 
 from brokerdemo.broker.core.controller.balancing import Demand, balance
 from brokerdemo.broker.core.controller.dealing import Dealer
 from brokerdemo.broker.core.controller.model import Targets
-from brokerdemo.broker.core.controller.successors import Layout, spread_followers, spread_leaders
+from brokerdemo.broker.core.controller.successors import Layout, spread_followers
 from brokerdemo.broker.core.controller.successors import Loads as Loads
 from brokerdemo.common.internal_topics import OWN_TOPICS
 from brokerdemo.common.topic_partition import PartitionKey
 
 type Assignments = Mapping[PartitionKey, Sequence[int]]
 
-
-class Vacancy:
-    """A position in a partition's list of replicas that needs a broker."""
-
-
-type Positions = tuple[int | Vacancy, ...]
+VACANT: Final = -1
+"""A position in a partition's list of replicas that needs a broker."""
+LEADER: Final = slice(0, 1)
 
 
 @dataclass(frozen=True, slots=True)
 class MovePlan:
     """A proposed reassignment: the new replica list of each partition that changes.
 
-    `moves` is the number of replicas to copy. `lower_bound` is the fewest copies that could reach the same result.
+    `moves` is the number of replicas to copy. `lower_bound` is the fewest copies that could reach the same balance.
     """
 
     assignments: Targets = field(default_factory=dict)
@@ -98,16 +97,16 @@ def assign_new_topic(
 
 def _place_new(count: int, factor: int, racks: Mapping[int, str], others: Loads) -> list[tuple[int, ...]]:
     """Draft the replicas of `count` new partitions, and then improve their brokers, leaders and followers in turn."""
-    live = frozenset(racks)
+    live = sorted(racks)
     drafts = _draft_new(count, factor, racks, others)[::-1]  # `balance` prefers to change what it is given first
     members = balance([Demand(factor, live, current=set(draft)) for draft in drafts], racks, others.replicas)
     placed = [_filled_with(brokers, draft) for draft, brokers in zip(drafts, members, strict=True)]
-    demands = [Demand(1, set(replicas), current={replicas[0]}) for replicas in placed]
+    demands = [Demand(1, replicas, current={replicas[0]}) for replicas in placed]
     leaders = balance(demands, dict.fromkeys(racks, ""), others.leaders)
     first, *rest = [_led_by(leader, replicas) for replicas, (leader,) in zip(placed, leaders, strict=True)][::-1]
     # The first partition stays as it is, so that it is on brokers 1, 2 and 3 in a new cluster, as the manual says.
     layouts = [Layout(first, kept=frozenset(first), keeps_order=True), *map(Layout, rest)]
-    return spread_followers(layouts, racks, others=others)
+    return spread_followers(layouts, racks, others=others) if rest else [first]
 
 
 def _draft_new(count: int, factor: int, racks: Mapping[int, str], others: Loads) -> list[tuple[int, ...]]:
@@ -122,54 +121,48 @@ def _draft_new(count: int, factor: int, racks: Mapping[int, str], others: Loads)
 # --- moves
 
 
-@dataclass(slots=True)
-class _Draft:
-    """What a plan may change in one partition, besides filling its vacancies.
+def spread_of(partitions: Assignments, brokers: Collection[int], positions: slice = slice(None)) -> int:
+    """Return the largest difference between the loads of two `brokers`, in one topic or in all together.
 
-    `movable` are the live brokers whose replicas may move for the sake of balance.
+    The load is the number of times that a broker has one of the `positions` in a list of replicas.
     """
-
-    positions: Positions
-    movable: frozenset[int] = frozenset()
-    keeps_leader: bool = False
-
-    def demand(self, live: frozenset[int]) -> Demand:
-        kept = {broker for broker in self.positions if not isinstance(broker, Vacancy)} - self.movable
-        return Demand(len(self.positions) - len(kept), live, kept, current=self.movable)
-
-    def needs_copy(self, replicas: tuple[int, ...]) -> bool:
-        return replicas != self.positions and any(broker not in self.positions for broker in replicas)
-
-    def is_changed_by(self, replicas: tuple[int, ...]) -> bool:
-        """Return whether `replicas` has a new broker or leader. Another order of the followers is not worth a move."""
-        return self.needs_copy(replicas) or replicas[:1] != self.positions[:1]
-
-    def layout(self, replicas: tuple[int, ...]) -> Layout:
-        before = frozenset(broker for broker in self.positions if not isinstance(broker, Vacancy))
-        return Layout(replicas, before, kept=before - self.movable, keeps_order=self.keeps_leader)
+    by_topic: dict[str, list[int]] = defaultdict(list)
+    for (topic, _), replicas in partitions.items():
+        by_topic[topic] += replicas[positions]
+    loads = [[held.count(broker) for broker in brokers] for held in by_topic.values()]
+    totals = [sum(of_broker) for of_broker in zip(*loads, strict=True)]
+    return max(max(each, default=0) - min(each, default=0) for each in (totals, *loads))
 
 
-def replace_brokers(assignments: Targets, racks: Mapping[int, str], gone: AbstractSet[int]) -> MovePlan:
+def replace_brokers(
+    assignments: Targets,
+    racks: Mapping[int, str],
+    gone: AbstractSet[int],
+    barred: Mapping[PartitionKey, Collection[int]] = frozendict(),
+) -> MovePlan:
     """Plan the moves that take all replicas off the `gone` brokers and onto the live brokers in `racks`.
 
-    No other replica moves. A replica stays on a gone broker if no live broker can take it, and its partition then keeps
-    its preferred leader. User topics and internal topics are balanced separately.
+    A replica stays on a gone broker if no live broker can take it, and its partition then keeps its preferred leader.
+    No partition gets a broker that is `barred` for it. User topics and internal topics are balanced separately.
     """
     plan = MovePlan()
     for group in balancing_groups(assignments):
-        vacated = _vacate_brokers(group, racks, gone)
-        drafts = {key: _Draft(each, keeps_leader=not gone.isdisjoint(each)) for key, each in vacated.items()}
-        plan += _plan(drafts, racks)
+        vacated = _vacate_brokers(group, racks, gone, barred)
+        if vacated != group:
+            # An uneven placement may be an operator's choice, which the loss of a broker is no reason to undo.
+            movable = {topic for topic, _ in group} if spread_of(group, racks) <= 1 else ()
+            fixed = {key for key, replicas in vacated.items() if not gone.isdisjoint(replicas)}
+            plan += _plan(vacated, racks, movable, fixed, barred)
     return plan
 
 
-def fill_vacancies(partitions: Mapping[PartitionKey, Positions], racks: Mapping[int, str]) -> MovePlan:
+def fill_vacancies(partitions: Targets, racks: Mapping[int, str]) -> MovePlan:
     """Plan a replica for each vacancy. `racks` must have enough brokers that do not hold the partition yet."""
-    return _plan({key: _Draft(positions) for key, positions in partitions.items()}, racks)
+    return _plan(partitions, racks)
 
 
 def rebalance(
-    assignments: Assignments,
+    assignments: Targets,
     racks: Mapping[int, str],
     gone: AbstractSet[int] = frozenset(),
     pinned: AbstractSet[str] = frozenset(),
@@ -179,16 +172,9 @@ def rebalance(
     Brokers that are neither live nor gone keep their replicas. The live replicas of the `pinned` topics count as load,
     and keep their brokers and their order.
     """
-    live, drafts = frozenset(racks), {}
-    for (topic, partition), positions in _vacate_brokers(assignments, racks, gone).items():
-        if topic in pinned:
-            drafts[topic, partition] = _Draft(positions, keeps_leader=True)
-        else:
-            drafts[topic, partition] = _Draft(positions, movable=live.intersection(positions))
-    plan = _plan(drafts, racks)
-    before, after = Loads(assignments.values()), Loads({**assignments, **plan.assignments}.values())
-    bound = _rebalance_bound({b: before.replicas[b] for b in live}, {b: after.replicas[b] for b in live})
-    return replace(plan, lower_bound=max(plan.lower_bound, bound))
+    movable = {topic for topic, _ in assignments} - pinned
+    fixed = {key for key in assignments if key[0] in pinned}
+    return _plan(_vacate_brokers(assignments, racks, gone), racks, movable, fixed)
 
 
 def spread_evenly(
@@ -198,7 +184,7 @@ def spread_evenly(
     pinned: AbstractSet[str] = frozenset(),
 ) -> MovePlan:
     """Plan a `rebalance` of the user topics, and a separate one of the internal topics."""
-    return sum((rebalance(group, racks, gone, pinned) for group in balancing_groups(targets)), MovePlan())
+    return sum((rebalance(group, racks, gone, pinned) for group in balancing_groups(targets) if group), MovePlan())
 
 
 def balancing_groups(targets: Targets) -> list[Targets]:
@@ -209,89 +195,107 @@ def balancing_groups(targets: Targets) -> list[Targets]:
     return [{(t, p): r for (t, p), r in targets.items() if (t in OWN_TOPICS) == own} for own in (False, True)]
 
 
-def vacate(replicas: Sequence[int], leaving: Container[int], *, at_most: int) -> Positions:
+def vacate(replicas: Sequence[int], leaving: Container[int], *, at_most: int) -> tuple[int, ...]:
     """Return `replicas` with vacancies in place of the `leaving` brokers. The preferred leader is the last to leave."""
     vacated = [broker for broker in reversed(replicas) if broker in leaving][:at_most]
-    return tuple(Vacancy() if broker in vacated else broker for broker in replicas)
+    return tuple([VACANT if broker in vacated else broker for broker in replicas])
 
 
 def _vacate_brokers(
-    assignments: Assignments, racks: Mapping[int, str], gone: AbstractSet[int]
-) -> dict[PartitionKey, Positions]:
+    assignments: Targets,
+    racks: Mapping[int, str],
+    gone: AbstractSet[int],
+    barred: Mapping[PartitionKey, Collection[int]] = frozendict(),
+) -> Targets:
     """Return all partitions, with a vacancy for each replica on a `gone` broker that a live broker can take."""
     assert gone.isdisjoint(racks), "a broker that is gone is not live"
-    vacated: dict[PartitionKey, Positions] = {key: tuple(replicas) for key, replicas in assignments.items()}
+    vacated = dict(assignments)
     for key, replicas in assignments.items():
         if not gone.isdisjoint(replicas):
-            vacated[key] = vacate(replicas, gone, at_most=len(racks.keys() - replicas))
+            vacated[key] = vacate(replicas, gone, at_most=len(racks.keys() - {*replicas, *barred.get(key, ())}))
     return vacated
 
 
-def _plan(drafts: Mapping[PartitionKey, _Draft], racks: Mapping[int, str]) -> MovePlan:
-    """Choose the brokers of each partition, its preferred leader, and the order of its followers."""
-    keys, live = sorted(drafts), frozenset(racks)
-    members = balance([drafts[key].demand(live) for key in keys], racks)
-    placed = {key: _filled_with(brokers, drafts[key].positions) for key, brokers in zip(keys, members, strict=True)}
-    fixed = {key for key in keys if drafts[key].keeps_leader}
-    placed |= _balance_leaders(placed, live, fixed)
-    # A plan that copies nothing leaves the followers alone, so that a balanced cluster needs no change.
-    if any(drafts[key].needs_copy(placed[key]) for key in keys):
-        placed |= _spread_changed(spread_followers, drafts, placed, racks)
-        placed |= _spread_changed(spread_leaders, drafts, placed, racks)
-        placed |= _balance_leaders(placed, live, fixed)
-        placed |= _spread_changed(spread_followers, drafts, placed, racks)
-    changed = {key: replicas for key, replicas in placed.items() if drafts[key].is_changed_by(replicas)}
-    copies = sum(broker not in drafts[key].positions for key, replicas in changed.items() for broker in replicas)
-    vacancies = sum(isinstance(position, Vacancy) for key in changed for position in drafts[key].positions)
-    return MovePlan(changed, moves=copies, lower_bound=vacancies)
-
-
-def _spread_changed(
-    spread: Callable[..., list[tuple[int, ...]]],
-    drafts: Mapping[PartitionKey, _Draft],
-    placed: Targets,
+def _plan(
+    before: Targets,
     racks: Mapping[int, str],
+    movable: Container[str] = (),
+    fixed: Container[PartitionKey] = (),
+    barred: Mapping[PartitionKey, Collection[int]] = frozendict(),
+) -> MovePlan:
+    """Choose the brokers of each partition, its preferred leader, and the order of its followers.
+
+    The vacancies are filled. The live replicas of the `movable` topics may move too, and the `fixed` partitions keep
+    their order.
+    """
+    live, demands = sorted(racks), {}
+    for key in sorted(before):
+        held = frozenset(before[key]) - {VACANT}
+        current = held.intersection(live) if key[0] in movable else frozenset()
+        allowed = [broker for broker in live if broker not in barred[key]] if key in barred else live
+        kept = held - current
+        demands[key] = Demand(len(before[key]) - len(kept), allowed, kept, current, key[0])
+    changed = _balanced(before, demands, racks, fixed)
+
+    # A partition's only replica is its leader too. If such replicas keep the leaders uneven, they are spread first.
+    sole = {key: demand for key, demand in demands.items() if demand.count == len(before[key]) == 1}
+    if sole and spread_of({**before, **changed}, live, LEADER) > 1:
+        chosen = zip(sole, balance([*sole.values()], racks), strict=True)
+        settled = {key: Demand(0, (), brokers, topic=key[0]) for key, brokers in chosen}
+        other = _balanced(before, demands | settled, racks, fixed)
+        changed = min(changed, other, key=lambda plan: spread_of({**before, **plan}, live, LEADER))
+
+    # A plan that copies nothing leaves the followers alone, so that a balanced cluster needs no change.
+    needed = _copies(before, changed)
+    if needed:
+        layouts = [
+            Layout(each, frozenset(before[key]), frozenset(kept), keeps_order=key in fixed, topic=key[0])
+            for key, each in changed.items()
+            for kept in [{*demands[key].kept, *barred.get(key, ())}]
+        ]
+        unchanged = {key: replicas for key, replicas in before.items() if key not in changed}
+        changed = dict(zip(changed, spread_followers(layouts, racks, settled=unchanged), strict=True))
+    # That search may have taken a copy back. Another order of the followers alone is not worth a move.
+    changed = {key: changed[key] for key in sorted(changed) if _essence(changed[key]) != _essence(before[key])}
+    return MovePlan(changed, moves=_copies(before, changed), lower_bound=needed)
+
+
+def _copies(before: Targets, changed: Targets) -> int:
+    return sum([broker not in before[key] for key, replicas in changed.items() for broker in replicas])
+
+
+def _essence(replicas: Sequence[int]) -> tuple[int, set[int]]:
+    """Return the preferred leader and the brokers."""
+    return replicas[0], set(replicas)
+
+
+def _balanced(
+    before: Targets, demands: Mapping[PartitionKey, Demand], racks: Mapping[int, str], fixed: Container[PartitionKey]
 ) -> Targets:
-    """Run a successor search on the partitions that the plan changes anyway. The others only count as load."""
-    layouts = {key: drafts[key].layout(each) for key, each in placed.items() if drafts[key].is_changed_by(each)}
-    settled = [each for key, each in placed.items() if key not in layouts]
-    return dict(zip(layouts, spread(list(layouts.values()), racks, settled=settled), strict=True))
+    """Balance the replicas, and then the leaders among them. Return the partitions that this changes."""
+    changed, elections = {}, {}
+    for key, brokers in zip(demands, balance([*demands.values()], racks), strict=True):
+        replicas = before[key]
+        if not brokers.issuperset(replicas):
+            replicas = changed[key] = _filled_with(brokers, replicas)
+        if candidates := [broker for broker in replicas if broker in racks]:
+            # A broker that is down but keeps its replica stays the preferred leader, so that it leads when it returns.
+            if key in fixed or replicas[0] not in racks:
+                elections[key] = Demand(0, (), {candidates[0]}, topic=key[0])
+            else:
+                elections[key] = Demand(1, candidates, current=brokers & {before[key][0]}, topic=key[0])
+    leaders = balance([*elections.values()], dict.fromkeys(racks, ""))
+    for (key, election), (leader,) in zip(elections.items(), leaders, strict=True):
+        if election.count and leader != election.allowed[0]:
+            changed[key] = _led_by(leader, changed.get(key, before[key]))
+    return changed
 
 
-def _balance_leaders(placed: Targets, live: frozenset[int], fixed: AbstractSet[PartitionKey]) -> Targets:
-    """Return the reordered replicas of the fewest partitions that even out the leaders, except the `fixed` ones."""
-    demands = {}
-    for key, replicas in placed.items():
-        if candidates := [broker for broker in replicas if broker in live]:
-            current = {candidates[0]}
-            demands[key] = Demand(1, current if key in fixed else set(candidates), current=current)
-    reordered = {}
-    for key, (leader,) in zip(demands, balance(demands.values(), dict.fromkeys(live, "")), strict=True):
-        preferred = placed[key][0]
-        # A broker that is down but keeps its replica stays the preferred leader, so that it leads when it returns.
-        if leader != preferred and preferred in live:
-            reordered[key] = _led_by(leader, placed[key])
-    return reordered
-
-
-def _filled_with(brokers: set[int], positions: Positions) -> tuple[int, ...]:
+def _filled_with(brokers: set[int], positions: Sequence[int]) -> tuple[int, ...]:
     """Return `brokers` as a list of replicas, in which those that stay keep their `positions`."""
     newcomers = iter(sorted(brokers.difference(positions)))
-    return tuple([next(newcomers) if isinstance(b, Vacancy) or b not in brokers else b for b in positions])
+    return tuple([broker if broker in brokers else next(newcomers) for broker in positions])
 
 
 def _led_by(leader: int, replicas: Sequence[int]) -> tuple[int, ...]:
-    return (leader, *(broker for broker in replicas if broker != leader))
-
-
-def _rebalance_bound(before: Mapping[int, int], after: Mapping[int, int]) -> int:
-    """Return the minimum number of replica copies needed to get from the broker loads `before` to those `after`.
-
-    If the result is balanced, any balanced result counts, and the cheapest one leaves the extra replicas on the fullest
-    brokers. If racks prevent balance, the bound applies to exactly the loads in `after`.
-    """
-    if after and max(after.values()) - min(after.values()) <= 1:
-        base, extra = divmod(sum(after.values()), len(after))
-        fullest = sorted(before, key=lambda b: (-before[b], b))
-        after = {b: base + (i < extra) for i, b in enumerate(fullest)}
-    return sum(max(0, after[b] - before[b]) for b in after)
+    return (leader, *[broker for broker in replicas if broker != leader])

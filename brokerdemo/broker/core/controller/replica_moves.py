@@ -15,16 +15,26 @@ what `begin` and `finish` return to the topics' znodes. It sends no request to a
 and copies or deletes its logs accordingly. The znodes hold a move's whole state, so a new controller just continues.
 
 Copying is expensive, so a broker that returns within the delay keeps its replicas. If it returns after step 2, the move
-continues. If broker 4 dies, it is replaced in the same way. If the leader dies, step 1 also elects a new one
-from the ISR. Replicas also move for other reasons (`moves/planner.py`), always through steps 2 to 4.
+continues. If broker 4 dies, it is replaced in the same way, but never by a broker that an operator is moving the
+partition off, or is emptying. If the leader dies, step 1 also elects a new one from the ISR. Replicas also move for
+other reasons (`moves/planner.py`), always through steps 2 to 4.
 
 Kafka counterpart: KafkaController.onPartitionReassignment (KIP-455). Kafka leaves the decision to an operator.
 """
 
 from collections.abc import Mapping
+from collections.abc import Set as AbstractSet
 
 from brokerdemo.broker.core.controller import placement
-from brokerdemo.broker.core.controller.model import NEVER, ControllerView, Topics, TopicView, holders_of, targets_of
+from brokerdemo.broker.core.controller.model import (
+    NEVER,
+    ControllerView,
+    Topics,
+    TopicView,
+    holders_of,
+    leaving_of,
+    targets_of,
+)
 from brokerdemo.broker.core.controller.moves.decision import Decision, Moves, earliest, scheduled_event
 from brokerdemo.broker.znodes import NO_LEADER, UNTHROTTLED, PartitionState, ReplicaAssignment
 
@@ -45,8 +55,8 @@ class BrokerReplacement:
         replaced: set[int] = set()
         waiting_until_ms: dict[int, int] = {}
         for delay_ms, group in _topics_by_delay(view, topics) if lost else ():
-            overdue = set()
-            for broker in lost & _replaceable_brokers(view, group):
+            overdue, racks = set(), view.receivers
+            for broker in lost & _replaceable_brokers(group, racks.keys()):
                 due_ms = self.lost_since_ms[broker] + delay_ms
                 if due_ms <= now_ms:
                     overdue.add(broker)
@@ -54,7 +64,7 @@ class BrokerReplacement:
                     waiting_until_ms.setdefault(broker, due_ms)
             if overdue:
                 # Each replica goes to a live broker that lacks the partition, so that racks and loads stay even.
-                plan += placement.replace_brokers(targets_of(group), view.racks, overdue)
+                plan += placement.replace_brokers(targets_of(group), racks, overdue, leaving_of(group))
                 replaced |= overdue
 
         unannounced = sorted(waiting_until_ms.items() - self._announced_ms.items())
@@ -126,8 +136,11 @@ def _topics_by_delay(view: ControllerView, topics: Topics) -> list[tuple[int, To
     return [(delay_ms, groups[delay_ms]) for delay_ms in sorted(groups) if delay_ms != NEVER]
 
 
-def _replaceable_brokers(view: ControllerView, topics: Topics) -> set[int]:
-    """Return the brokers that hold a replica which another live broker could take over."""
-    receivers = view.racks.keys()
-    distinct = {replicas for topic in topics.values() for replicas in topic.targets}
-    return {broker for replicas in distinct if receivers - set(replicas) for broker in replicas}
+def _replaceable_brokers(topics: Topics, receivers: AbstractSet[int]) -> set[int]:
+    """Return the brokers that hold a replica which one of the `receivers` could take over."""
+    distinct = {
+        (replicas, topic.leaving.get(number, frozenset()))
+        for topic in topics.values()
+        for number, replicas in zip(topic.topic.partitions, topic.targets, strict=True)
+    }
+    return {broker for replicas, leaving in distinct if receivers - {*replicas, *leaving} for broker in replicas}

@@ -4,8 +4,9 @@ A partition's second replica is its successor: it leads when the preferred leade
 in a cluster of five, each other broker should be the successor in three of them. The further followers are then chosen
 so that all survivors would send equally many of the copies that replace a lost broker.
 
-This is a local search that starts from a balanced placement. It never makes the balance or a partition's rack spread
-worse, and adds no copy. A step gives one follower's place to another broker, in one of three ways:
+This is a local search that starts from a balanced placement. It never makes the balance of a topic or of the totals
+worse, nor a partition's rack spread, and adds no copy. A step gives one follower's place to another broker, in one of
+three ways:
 
     reorder    (1, 2, 3) -> (1, 3, 2)
     replace    (1, 2, 3) -> (1, 4, 3)                              if broker 2 has more replicas than broker 4
@@ -16,13 +17,15 @@ Kafka counterpart: the shift of the followers in AdminUtils.assignReplicasToBrok
 
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import islice
 from typing import NamedTuple
 
-from brokerdemo.broker.core.controller.balancing import keeps_rack_spread
+from brokerdemo.broker.core.controller.model import Targets
 
 SUCCESSOR = slice(1, 2)
 FURTHER_FOLLOWERS = slice(2, None)
 PRIORITY = 1 << 24  # more than any count, so that a goal with this weight outranks the next one
+WAYS_BACK_MAX = 8  # trying all counterparts of each step would take quadratic time where most are of other topics
 OWN_PAIR = (PRIORITY + 1) * PRIORITY  # what a partition of the search adds to `_Search._crowding`
 
 
@@ -62,7 +65,7 @@ class Layout(NamedTuple):
 
     Attributes:
         before: The brokers that hold it now. Any other broker costs a copy.
-        kept: The brokers that must keep their replicas.
+        kept: The brokers that must neither lose a replica of it nor gain one.
         keeps_order: The followers must not be reordered.
     """
 
@@ -70,6 +73,7 @@ class Layout(NamedTuple):
     before: frozenset[int] = frozenset()
     kept: frozenset[int] = frozenset()
     keeps_order: bool = False
+    topic: str = ""
 
 
 type Step = tuple[Layout, int, int]
@@ -80,7 +84,7 @@ def spread_followers(
     layouts: Sequence[Layout],
     racks: Mapping[int, str],
     *,
-    settled: Sequence[tuple[int, ...]] = (),
+    settled: Targets = frozendict(),
     others: Loads | None = None,
 ) -> list[tuple[int, ...]]:
     """Return the replicas of each partition, with its followers spread over the live brokers in `racks`.
@@ -91,31 +95,13 @@ def spread_followers(
     partitions: dict[Layout, list[int]] = defaultdict(list)
     for index, layout in enumerate(layouts):
         partitions[layout].append(index)
-    of_settled = Loads(settled)
+    of_settled = Loads(settled.values())
+    held = Counter([(topic, broker) for (topic, _), replicas in settled.items() for broker in replicas])
+    held.update([(layout.topic, broker) for layout in layouts for broker in layout.replicas])
     for places in (SUCCESSOR, FURTHER_FOLLOWERS):
-        _Search(partitions, racks, of_settled, others or Loads(), places).run()
+        _Search(partitions, racks, of_settled, others or Loads(), places, held).run()
     placed = {index: layout.replicas for layout, indexes in partitions.items() for index in indexes}
     return [placed[index] for index in range(len(layouts))]
-
-
-def spread_leaders(
-    layouts: Sequence[Layout], racks: Mapping[int, str], *, settled: Sequence[tuple[int, ...]]
-) -> list[tuple[int, ...]]:
-    """Return the replicas of each partition, with the first ones exchanged so that each has all successors evenly.
-
-    A new replica that takes the place of a leader needs this, because its partition's followers are already chosen. It
-    is the search of `spread_followers`, with leader and successor in each other's roles.
-    """
-    mirrored = [
-        Layout(_mirror(replicas), before, kept.union(replicas[1:]), keeps_order=True)
-        for replicas, before, kept, _ in layouts
-    ]
-    spread = spread_followers(mirrored, racks, settled=[_mirror(replicas) for replicas in settled])
-    return [_mirror(replicas) for replicas in spread]
-
-
-def _mirror(replicas: tuple[int, ...]) -> tuple[int, ...]:
-    return replicas[1::-1] + replicas[2:]
 
 
 class _Search:
@@ -128,7 +114,9 @@ class _Search:
         settled: Loads,
         others: Loads,
         places: slice,
+        held: Counter[tuple[str, int]],
     ) -> None:
+        self._held = held  # the number of replicas of each topic on each broker
         self._partitions = partitions  # grouped by layout, so that the search looks at equal partitions only once
         self._racks = racks
         self._brokers = sorted(racks)
@@ -194,12 +182,20 @@ class _Search:
             if copies in tried_copies or not self._may_move(layout, source, target):
                 continue
             tried_copies.add(copies)
-            for steps in self._ways_back(layout, source, target, gain):
-                if copies + sum(_added_copies(*step) for step in steps) <= 0:
-                    for step in ((layout, source, target), *steps):
+            for way_back in islice(self._ways_back(layout, source, target, gain), WAYS_BACK_MAX):
+                steps = ((layout, source, target), *way_back)
+                if self._keeps_topics_even(steps) and sum(_added_copies(*step) for step in steps) <= 0:
+                    for step in steps:
                         self._change(*step)
                     return True
         return False
+
+    def _keeps_topics_even(self, steps: Sequence[Step]) -> bool:
+        """Return True if the steps are an exchange within one topic, or each has a replica to spare in its own."""
+        if len(steps) > 1 and len({layout.topic for layout, _, _ in steps}) == 1:
+            return True
+        held = self._held
+        return all(held[layout.topic, source] > held[layout.topic, target] for layout, source, target in steps)
 
     def _ways_back(self, layout: Layout, source: int, target: int, gain: int) -> Iterator[tuple[Step, ...]]:
         """Yield the steps that restore the balance after a replica has moved to `target`, and leave some `gain`."""
@@ -227,9 +223,12 @@ class _Search:
         return self._crowding[leader][source] - self._crowding[leader][target] - OWN_PAIR
 
     def _may_move(self, layout: Layout, source: int, target: int) -> bool:
-        if source in layout.kept or target in layout.replicas:
+        if source in layout.kept or target in layout.kept or target in layout.replicas:
             return False
-        return keeps_rack_spread(layout.replicas, source, target, self._racks)
+        if self._racks[source] == self._racks[target]:
+            return True
+        used = [self._racks.get(broker) for broker in layout.replicas]
+        return used.count(self._racks[target]) < used.count(self._racks[source])
 
     def _change(self, layout: Layout, source: int, target: int) -> None:
         """Swap `source` and `target` in the last partition that has this layout."""
@@ -249,6 +248,8 @@ class _Search:
         if target not in layout.replicas:
             self._replicas[source] -= 1
             self._replicas[target] += 1
+            self._held[layout.topic, source] -= 1
+            self._held[layout.topic, target] += 1
 
     def _groups_of(self, layout: Layout) -> Iterator[dict[Layout, None]]:
         in_places = layout.replicas[self._places]

@@ -2,10 +2,9 @@
 
 from collections.abc import Mapping
 from collections.abc import Set as AbstractSet
-from dataclasses import replace
 
 from brokerdemo.broker.core.controller import placement
-from brokerdemo.broker.core.controller.model import ControllerView, Targets, Topics, holders_of, targets_of
+from brokerdemo.broker.core.controller.model import ControllerView, Targets, Topics, holders_of, leaving_of, targets_of
 from brokerdemo.broker.core.controller.moves.decision import Moves
 from brokerdemo.broker.znodes import TopicRequest
 
@@ -19,7 +18,10 @@ def plan(view: ControllerView, topics: Topics) -> Moves:
     requests = {name: topic.topic.request for name, topic in topics.items() if topic.topic.request is not None}
     if drain_obstacle(targets, requests, view.racks.keys(), draining):
         return Moves()
-    return Moves(off_brokers(targets, view.racks, draining), "requested")
+    moves = placement.replace_brokers(targets, view.receivers, draining, leaving_of(topics))
+    if not moves.moves:  # a drain undoes an operator's earlier move only if it has no other way
+        moves = placement.replace_brokers(targets, view.racks, draining)
+    return Moves(moves, "requested")
 
 
 def drain_obstacle(
@@ -34,10 +36,3 @@ def drain_obstacle(
         if len(left) < request.replication_factor <= len(left) + len(brokers):
             return f"{topic} is being created with {request.replication_factor} {too_few}"
     return ""
-
-
-def off_brokers(targets: Targets, racks: Mapping[int, str], brokers: AbstractSet[int]) -> placement.MovePlan:
-    """Plan the moves that drain `brokers` onto those in `racks`. No other partition changes its preferred leader."""
-    replaced = placement.replace_brokers(targets, racks, brokers)
-    moved = {key: replicas for key, replicas in replaced.assignments.items() if set(replicas) != set(targets[key])}
-    return replace(replaced, assignments=moved)

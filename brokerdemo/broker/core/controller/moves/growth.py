@@ -13,7 +13,7 @@ from brokerdemo.common.topic_partition import PartitionKey
 def plan(view: ControllerView, topics: Topics) -> Moves:
     """Plan as many of the missing replicas as the live brokers can take."""
     racks = {broker: rack for broker, rack in view.racks.items() if broker not in view.stopping}
-    growing: dict[PartitionKey, placement.Positions] = {}
+    growing: dict[PartitionKey, tuple[int, ...]] = {}
     for name, topic in topics.items():
         wanted = view.settings.replication_factor if name in INTERNAL_TOPICS else topic.topic.grows_to
         if not wanted:
@@ -22,5 +22,5 @@ def plan(view: ControllerView, topics: Topics) -> Moves:
             replicas = assignment.target
             if len(replicas) < wanted and (receivers := racks.keys() - replicas):
                 added = min(wanted - len(replicas), len(receivers))
-                growing[name, partition] = replicas + (placement.Vacancy(),) * added
+                growing[name, partition] = replicas + (placement.VACANT,) * added
     return Moves(placement.fill_vacancies(growing, racks), "too_few_replicas") if growing else Moves()

@@ -3,10 +3,10 @@
 `balanced_brokers.py` decides which brokers are due a share, and of which topics. Such a broker first replaces the dead
 replicas of partitions that reject writes. A later plan evens out the load.
 
-Example: brokers 1, 2 and 3 have four replicas each, and broker 4 joins. It takes one replica from each of them.
+Example: brokers 1, 2 and 3 have four replicas each, and broker 4 joins. It takes one replica from each of them, and
+chooses them so that each topic is as even as the totals.
 """
 
-from collections import Counter
 from collections.abc import Set as AbstractSet
 
 from brokerdemo.broker.core.controller import placement
@@ -46,7 +46,7 @@ class Joins:
         if unwritable:
             plan = placement.fill_vacancies(unwritable, {broker: view.brokers[broker].rack for broker in joined})
         else:
-            plan = placement.spread_evenly(uneven, view.racks, pinned=topics.keys() - shared.keys())
+            plan = placement.spread_evenly(uneven, view.receivers, pinned=topics.keys() - shared.keys())
         if not plan.moves:  # the racks or the pinned topics allow no better balance
             return self._finish(), shares.after_rebalance(joined, shared, view)
         self._is_pending = False
@@ -59,9 +59,7 @@ class Joins:
         return Decision(facts=facts)
 
 
-def _unwritable_partitions(
-    view: ControllerView, topics: Topics, joined: AbstractSet[int]
-) -> dict[PartitionKey, placement.Positions]:
+def _unwritable_partitions(view: ControllerView, topics: Topics, joined: AbstractSet[int]) -> Targets:
     """Return the partitions with too few live replicas, with a vacancy for each dead one that `joined` can replace.
 
     A partition needs `min.insync.replicas`, and at least two, so that its only live replica is not moved for balance.
@@ -80,13 +78,11 @@ def _unwritable_partitions(
 def _uneven_partitions(view: ControllerView, topics: Topics, shared: Topics) -> Targets:
     """Return the partitions of each balancing group that has a `shared` topic and is spread unevenly.
 
-    A group is uneven if one broker has two replicas more than another. No move can reduce a difference of one.
+    A group is uneven if one broker has two replicas more than another, of one topic or of all. No move can reduce a
+    difference of one.
     """
     uneven: dict[PartitionKey, tuple[int, ...]] = {}
     for group in placement.balancing_groups(targets_of(topics)):
-        if any(topic in shared for topic, _ in group):
-            held = Counter(broker for replicas in group.values() for broker in replicas)
-            loads = [held[broker] for broker in view.racks]
-            if max(loads) - min(loads) > 1:
-                uneven.update(group)
+        if any(topic in shared for topic, _ in group) and placement.spread_of(group, view.receivers) > 1:
+            uneven.update(group)
     return uneven

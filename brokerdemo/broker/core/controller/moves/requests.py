@@ -18,13 +18,17 @@ def plan(view: ControllerView, topics: Topics) -> Moves | ZnodeValueError | None
     chosen = {key: replicas for key, replicas in sorted(request.partitions.items()) if replicas != targets[key]}
     copies = sum(len(set(replicas) - set(targets[key])) for key, replicas in chosen.items())
     requested = placement.MovePlan(chosen, moves=copies, lower_bound=copies)
+    by_hand = frozenset(topic for topic, _ in request.partitions)
     if request.rebalance:
-        requested += placement.spread_evenly(targets | chosen, view.racks, holders_of(topics) - view.brokers.keys())
-    return Moves(requested, "requested", by_hand=frozenset(topic for topic, _ in request.partitions))
+        lost = holders_of(topics) - view.brokers.keys()
+        requested += placement.spread_evenly(targets | chosen, view.racks, lost, pinned=by_hand)
+    return Moves(requested, "requested", by_hand=by_hand)
 
 
 def _rejection(request: ReassignRequest, view: ControllerView, topics: Topics) -> ZnodeValueError | None:
     """Return why a request is invalid, or None. It may name a broker that is down."""
+    for key, value in request.extra.items():
+        return ZnodeValueError(REASSIGN_PARTITIONS, key, value, "there is no such field: use partitions or rebalance")
     partitions = {(t, p): a for t, topic in topics.items() for p, a in topic.topic.partitions.items()}
     known = {*view.brokers, *view.joined, *(b for assignment in partitions.values() for b in assignment.replicas)}
     for (topic, partition), replicas in sorted(request.partitions.items()):

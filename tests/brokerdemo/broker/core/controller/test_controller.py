@@ -252,6 +252,8 @@ def test_preferred_leaders_are_elected_on_request() -> None:
     [
         ReassignRequest({("t", 0): (9, 2, 3)}).encode(),
         ReassignRequest({("nowhere", 0): (1,)}).encode(),
+        ReassignRequest({("t", 0): (4, 2, 3)}, extra={"throttle": 1000}).encode(),
+        b'{"partitions":[{"topic":"t","partition":0,"replicas":[4],"log_dirs":["/disk2"]}]}',
         b"{not json",
         b'{"version":2,"partitions":[]}',
     ],

@@ -11,6 +11,8 @@ from hypothesis import strategies as st
 from brokerdemo.broker.core.controller.placement import MovePlan, assign_new_topic, rebalance, replace_brokers
 from tests.brokerdemo.histories import examples
 
+from .fewest_copies import fewest_copies
+
 Replicas = dict[tuple[str, int], tuple[int, ...]]
 
 
@@ -92,7 +94,7 @@ def test_what_cannot_be_placed_is_rejected(partitions: int, factor: int, brokers
 def test_a_broker_that_leaves_with_k_replicas_moves_k(
     partitions: int, factor: int, brokers: int, data: st.DataObject
 ) -> None:
-    """The moves equal their lower bound, and brokers differ by at most one replica and one leadership."""
+    """Brokers differ by at most one replica and one leadership. Other replicas move only if that needs them."""
     factor = min(factor, brokers - 1)
     before = named(assign_new_topic(partitions, factor, dict.fromkeys(range(brokers), "")))
     gone = data.draw(st.integers(0, brokers - 1))
@@ -100,11 +102,12 @@ def test_a_broker_that_leaves_with_k_replicas_moves_k(
     plan = replace_brokers(before, dict.fromkeys(live, ""), gone=frozenset({gone}))
     after = {**before, **plan.assignments}
     k = sum(gone in r for r in before.values())
-    assert plan.moves == plan.lower_bound == k
+    assert plan.moves == plan.lower_bound == fewest_copies(before, live) >= k
     assert all(gone not in r and len(set(r)) == factor for r in after.values())
     for where, replicas in before.items():
-        if gone not in replicas:
+        if gone not in replicas and plan.moves == k:
             assert set(after[where]) == set(replicas), "nothing else moves"
+    assert spread(loads(after, live)) <= 1
     assert spread(led(after, live)) <= 1
     assert plan == replace_brokers(dict(reversed(before.items())), dict.fromkeys(live, ""), gone=frozenset({gone}))
 
@@ -125,6 +128,10 @@ def test_leaving_is_as_even_as_brute_force_finds(case: tuple[int, list[tuple[int
     live = set(range(1, n))
     plan = replace_brokers(before, dict.fromkeys(live, ""), gone=frozenset({0}))
     after = {**before, **plan.assignments}
+    if spread(loads(before, live)) <= 1:
+        assert spread(loads(after, live)) <= 1
+        assert plan.moves == plan.lower_bound == fewest_copies(before, live)
+        return
     assert plan.moves == plan.lower_bound == sum(0 in r for r in before.values())
     choices = [
         [r] if 0 not in r else [tuple(b or new for b in r) for new in sorted(live - set(r))] for r in before.values()

@@ -11,6 +11,8 @@ from brokerdemo.broker.core.controller.placement import Loads, assign_new_topic,
 from tests.brokerdemo.histories import examples
 from tests.work import calls_in
 
+from .fewest_copies import fewest_copies
+
 Partitions = Collection[tuple[int, ...]]
 Racks = Mapping[int, str]
 
@@ -126,7 +128,8 @@ def test_replacing_a_broker_keeps_successors_even(
     dead = data.draw(st.integers(1, brokers))
     del racks[dead]
     plan = replace_brokers(before, racks, {dead})
-    assert plan.moves == sum(dead in replicas for replicas in before.values())
+    lost = sum(dead in replicas for replicas in before.values())
+    assert plan.moves == lost or plan.moves == fewest_copies(before, racks)
     assert spread((b for key, after in plan.assignments.items() for b in after if b not in before[key]), racks) <= 2
     assert successor_spread((before | plan.assignments).values(), racks) <= bound_after_a_plan(partitions, brokers)
 
