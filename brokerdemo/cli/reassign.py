@@ -3,7 +3,6 @@
 Plans use the JSON format of `kafka-reassign-partitions`.
 """
 
-import json
 import math
 import sys
 from collections import defaultdict
@@ -19,13 +18,14 @@ from brokerdemo.broker.core.controller.placement import MovePlan, spread_evenly
 from brokerdemo.cli import kafka_admin, reassign_throttle, screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cli.brokers import warn_of_lost_records
-from brokerdemo.cli.reassign_progress import Follower, Gauge, Moving, hindrances, local_status
+from brokerdemo.cli.reassign_plan import PLAN, SCHEMA, read_plan
+from brokerdemo.cli.reassign_progress import Follower, local_status
+from brokerdemo.cli.reassign_status import status
 from brokerdemo.cli.topics import say_unelected, shared_rack
 from brokerdemo.cluster import health
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.up_options import parse_broker_ids
 from brokerdemo.cluster.waiting import LAST_CHECK_S, Timeout, wait_until
-from brokerdemo.common.copy_progress import Progress, amounts_of, describe, readable_bytes
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.events import partition_name
 from brokerdemo.common.plurals import plural, some
@@ -33,11 +33,9 @@ from brokerdemo.common.suggestions import suggest
 from brokerdemo.common.topic_partition import PartitionKey
 from brokerdemo.kafka.client.admin import AdminClient
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
-from coordination.text_files import FILE_BYTES_MAX, TextFileError, parse_json, read_bytes, read_stream
+from coordination.text_files import FILE_BYTES_MAX, TextFileError, read_bytes, read_stream
 lazy from brokerdemo.cluster.replies import Status
 
-PLAN = ("reassign", "plan", "--help")
-"""What to suggest after a bad plan. `plan | apply -` would move all topics, whichever ones that plan was meant for."""
 STATUS = ("reassign", "status")
 NO_TOPICS = "the cluster has no topics, or none that this user may see"
 PLAN_BYTES_MAX = 16 << 20
@@ -96,7 +94,7 @@ def plan(
     client_config: opt.ClientConfig = "",
     as_json: opt.Json = False,
 ) -> None:
-    """Generate a plan that balances replicas across brokers.
+    """Generate a plan that balances each topic, and their totals, across brokers.
 
     The plan moves as few replicas as possible. It is printed in the JSON format of kafka-reassign-partitions.
     """
@@ -113,7 +111,7 @@ def plan(
     partitions = [{"topic": topic, "partition": number, "replicas": to} for (topic, number), to in assignments]
     plan = {"version": 1, "partitions": partitions}
     if as_json:
-        screen.emit({**plan, "moves": planned.moves}, schema="brokerdemo.reassign_plan/1")
+        screen.emit({**plan, "moves": planned.moves}, schema=SCHEMA)
     else:
         screen.emit(plan)
     if planned.assignments:
@@ -128,7 +126,11 @@ def plan(
 async def _plan_moves(admin: AdminClient, *, topics: set[str], wanted: set[int], command: Sequence[str]) -> MovePlan:
     """Spread `topics` over the `wanted` brokers. An empty set means all. `command` is for the advice in errors."""
     metadata, partitions = await admin.cluster()
-    await _check_topics(admin, topics, {name for name, _ in partitions})
+    if missing := sorted(topics - {name for name, _ in partitions}):
+        why = "\n".join([await kafka_admin.why_missing(admin, name) for name in missing])
+        raise ClusterError(Code.NOT_FOUND, "the moves cannot be planned", why, suggest("topics", "list"))
+    if not partitions:
+        screen.warn(NO_TOPICS)
     racks = {broker.node_id: broker.rack or "" for broker in metadata.brokers}
     if unknown := sorted(wanted - racks.keys()):
         known = ", ".join(map(str, sorted(racks)))
@@ -153,57 +155,6 @@ async def _plan_moves(admin: AdminClient, *, topics: set[str], wanted: set[int],
         names = some(starmap(partition_name, offline))
         screen.warn(f"the plan leaves out {names}: there is no leader to copy from; see {suggest('status')}")
     return spread_evenly(online, chosen, gone)
-
-
-async def _check_topics(admin: AdminClient, named: set[str], known: set[str]) -> None:
-    """Warn of each named topic that the metadata lacks. Raise ClusterError instead if it lacks them all."""
-    reasons = [await kafka_admin.why_missing(admin, name) for name in sorted(named - known)]
-    if named and named.isdisjoint(known):
-        raise ClusterError(Code.NOT_FOUND, "the moves cannot be planned", "\n".join(reasons), suggest("topics", "list"))
-    for reason in reasons if known else [NO_TOPICS]:
-        screen.warn(reason)
-
-
-def read_plan(content: bytes, name: str = "stdin") -> dict[PartitionKey, list[int] | None]:
-    """Parse a plan into the replica list of each partition. Raise ClusterError, naming the file, if it is invalid."""
-    if not content.strip():
-        raise ClusterError(
-            Code.USAGE, "the plan is empty", "the command that generates it may have failed", suggest(*PLAN)
-        )
-    try:
-        return _partitions_in(parse_json(content, name))
-    except (ValueError, RecursionError) as error:
-        why = str(error) if isinstance(error, TextFileError) else f"{name}: {error}"
-        raise ClusterError(Code.USAGE, "this is not a plan", why, suggest(*PLAN)) from None
-
-
-def _partitions_in(plan: object) -> dict[PartitionKey, list[int] | None]:
-    listed = plan.get("partitions") if isinstance(plan, dict) else None
-    if not isinstance(listed, list):
-        raise ValueError('it has no list "partitions"')
-    assignments: dict[PartitionKey, list[int] | None] = {}
-    for entry in listed:
-        where, replicas = _entry(entry)
-        if where in assignments:
-            raise ValueError(f"{partition_name(*where)} is listed twice")
-        assignments[where] = replicas
-    return assignments
-
-
-def _entry(entry: object) -> tuple[PartitionKey, list[int]]:
-    with suppress(ValueError):
-        match entry:
-            case {"topic": str(topic), "partition": partition, "replicas": [*replicas]}:
-                return (topic, _int32(partition)), [_int32(broker) for broker in replicas]
-    example = '{"topic": "demo", "partition": 0, "replicas": [1, 2]}'
-    raise ValueError(f"it has {json.dumps(entry)[:100]} where something like {example} belongs")
-
-
-def _int32(value: object) -> int:
-    number = int(str(value))  # convert via str, because int() would accept true and 1.5
-    if abs(number) > opt.INT32_MAX:
-        raise ValueError(number)
-    return number
 
 
 def apply(
@@ -315,61 +266,6 @@ async def _confirm(admin: AdminClient, expected: Mapping[PartitionKey, Collectio
     if unmet and differences:
         what = "the reassignment was cancelled or replaced before it had finished"
         raise ClusterError(Code.CONFLICT, what, some(differences, 3), suggest(*STATUS))
-
-
-def status(bootstrap: opt.Bootstrap = "", client_config: opt.ClientConfig = "", as_json: opt.Json = False) -> None:
-    """List the reassignments in progress, and how far their copies are."""
-
-    async def work(admin: AdminClient) -> tuple[Moving, Progress | None, list[str]]:
-        moving = await admin.moving()
-        gauge = Gauge(admin, is_local=not bootstrap and not client_config)
-        obstacle, waits = hindrances(moving) if moving and gauge.has_supervisor else (None, [])
-        progress = await gauge.read_with_rates(moving) if moving else None
-        return moving, progress, [*waits, str(obstacle)] if waits and obstacle else waits
-
-    moving, progress, waits = kafka_admin.ask(
-        bootstrap, client_config, "the moves cannot be listed", suggest("status"), work
-    )
-    if as_json:
-        partitions = [
-            {
-                "topic": topic,
-                "partition": partition,
-                "replicas": move.replicas,
-                "adding": move.adding_replicas,
-                "removing": move.removing_replicas,
-            }
-            for (topic, partition), move in moving.items()
-        ]
-        screen.emit({"partitions": partitions, "copying": progress, "waits": waits}, schema="brokerdemo.reassign/1")
-    elif moving:
-        _print_moves(moving, progress)
-        for wait in waits:
-            screen.out(screen.typeable(wait))
-    else:
-        screen.say("no reassignments in progress")
-
-
-def _print_moves(moving: Moving, progress: Progress | None) -> None:
-    """Print a row for each copy, and one for each move that waits for something else. Then print the total."""
-    copies: dict[str, list[tuple[object, ...]]] = defaultdict(list)
-    for copy in progress["copies"] if progress else ():
-        done, left, rate = ("?" if amount is None else readable_bytes(amount) for amount in amounts_of(copy))
-        route = f"{'?' if copy['source'] is None else copy['source']} -> {copy['destination']}"
-        copies[copy["partition"]].append((route, done, left, rate if rate == "?" else f"{rate}/s"))
-    rows = [
-        (
-            partition_name(*where),
-            *map(screen.ids, (move.replicas, move.adding_replicas, move.removing_replicas)),
-            *cells,
-        )
-        for where, move in moving.items()
-        for cells in copies.get(partition_name(*where), [("-",) * 4])
-    ]
-    header = ("PARTITION", "REPLICAS", "ADDING", "REMOVING", "COPY", "DONE", "LEFT", "RATE")
-    screen.print_table(header, rows, right=(5, 6, 7))
-    if progress and progress["count"] > 1:
-        screen.out(describe(progress))
 
 
 def cancel(

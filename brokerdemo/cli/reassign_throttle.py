@@ -5,8 +5,9 @@ only settings, which stay until somebody removes them. There the command sets th
 it exits. It first cancels the moves that it has started and that are unfinished, or they would go on at full speed.
 """
 
+from collections import defaultdict
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from typing import Annotated
 
@@ -18,13 +19,14 @@ from brokerdemo.broker.settings.rates import parse_rate
 from brokerdemo.broker.znodes import UNTHROTTLED
 from brokerdemo.cli import kafka_admin, screen
 from brokerdemo.cli import shared_options as opt
+from brokerdemo.cli.reassign_progress import Moving
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.events import partition_name
 from brokerdemo.common.plurals import plural, some
 from brokerdemo.common.suggestions import suggest
 from brokerdemo.common.topic_partition import PartitionKey
 from brokerdemo.kafka.client.admin import AdminClient
-from brokerdemo.kafka.errors import ErrorCode
+from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.schema import INT64_MAX
 
 RATES = [setting.name for setting in THROTTLED_RATE.values()]
@@ -157,6 +159,28 @@ class Throttle:
         for scope in sorted(self.earlier_rates, key=lambda scope: scope not in live):  # one that is down raises
             if self.is_owner or (await admin.own_settings(scope)).get(RATES[0]) == self._value:
                 await admin.change_settings(scope, self.earlier_rates[scope])
+
+
+async def rates_of(
+    admin: AdminClient, moving: Moving, leaders: Mapping[PartitionKey, int], live: set[int]
+) -> dict[str, int]:
+    """Return the lowest throttle of each throttled move: its own, or that of Kafka's settings at either end."""
+    limits = {where: [move.throttle] for where, move in moving.items() if move.adding_replicas}
+    for side, rate in THROTTLED_RATE.items():
+        lists = await _lists(admin, THROTTLED_REPLICAS[side].name, {topic for topic, _ in limits})
+        listed: dict[int, list[PartitionKey]] = defaultdict(list)
+        for topic, number in limits.keys() & leaders.keys():
+            ends = [leaders[topic, number]] if side == "leader" else moving[topic, number].adding_replicas
+            for broker in live.intersection(ends):
+                if _has(lists[topic], number, broker):
+                    listed[broker].append((topic, number))
+        for broker, partitions in listed.items():
+            with suppress(KafkaError):  # the user may not be allowed to see a broker's settings
+                values = {entry.name: entry.value for entry in await admin.settings(f"broker:{broker}")}
+                for where in partitions:
+                    limits[where].append(int(values.get(rate.name) or UNTHROTTLED))
+    rates = {where: [rate for rate in each if 0 < rate < INT64_MAX] for where, each in limits.items()}
+    return {partition_name(*where): min(each) for where, each in rates.items() if each}
 
 
 async def _throttled_moves(admin: AdminClient, adding: Mapping[PartitionKey, set[int]]) -> set[PartitionKey]:

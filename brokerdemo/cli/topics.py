@@ -122,6 +122,8 @@ def describe(
             f"--format {style!r}: choose from table, kafka and json",
             suggest("topics", "describe", name, "--format", "kafka"),
         )
+    if as_json and style == "kafka":
+        raise opt.usage("--format kafka contradicts --json", suggest("topics", "describe", name, "--json"))
     topic = ask(verbs.topics_describe(name=name), bootstrap, client_config)
     if as_json or style == "json":
         screen.emit(topic, schema="brokerdemo.topic/1")
@@ -201,6 +203,8 @@ def alter(
     example = suggest("topics", "alter", name, "-p", "12", "-c", "retention=10m")
     count = opt.whole_if_given(partitions, "--partitions", 1, opt.INT32_MAX)
     settings: dict[str, str | None] = {**opt.pairs(config or [], example), **dict.fromkeys(unset or ())}
+    if both := sorted(opt.pairs(config or [], example).keys() & (unset or ())):
+        raise opt.usage(f"{both[0]} is both set and unset", example)
     if not count and not settings:
         raise opt.usage("nothing to change", example)
     within_ms = opt.duration_ms(within, "--within")
@@ -247,7 +251,7 @@ def delete(
 
 
 def rebalance(within: Annotated[str, opt.timeout("10m")] = "", as_json: opt.Json = False) -> None:
-    """Balance replicas and leaders across the live brokers.
+    """Balance the replicas and leaders of each topic, and their totals, across the live brokers.
 
     Moves as few replicas as possible, and waits until the moves are complete.
     """

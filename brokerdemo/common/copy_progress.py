@@ -6,7 +6,7 @@ A copy fills a new replica from its partition's leader. Its progress is the size
 from collections import deque
 from collections.abc import Iterable, Mapping, Sequence
 from math import inf
-from typing import Final, NamedTuple, TypedDict
+from typing import Final, NamedTuple, NotRequired, TypedDict
 
 from brokerdemo.common.plurals import plural, some
 
@@ -42,6 +42,8 @@ class Copy(Amounts):
     source: int | None
     """The leader, or null while the partition has none."""
     destination: int
+    written_bytes_per_s: NotRequired[float]
+    """How fast the leader's log grows meanwhile."""
 
 
 class Progress(Amounts):
@@ -67,7 +69,7 @@ class Meter:
         """Return the progress of `routes`. `sizes` has as many of `logs_to_measure` as could be measured."""
         known = self._copied.keys() | {(route.partition, route.destination) for route in routes}
         self._copied = self._copied | {log: sizes[log] for log in known if log in sizes}
-        self._earlier.append((now_s, self._copied))
+        self._earlier.append((now_s, {**sizes, **self._copied}))
         while len(self._earlier) > 2 and self._earlier[1][0] <= now_s - RATE_OVER_S:
             self._earlier.popleft()
         copies = [self._copy(route, sizes) for route in routes]
@@ -100,12 +102,13 @@ class Meter:
             # The leader's log is the smaller one if it has just been compacted, or has lost a segment to retention.
             left_bytes=None if done is None or whole is None else max(0, whole - done),
             bytes_per_s=None if done is None else self._rate([log]),
+            written_bytes_per_s=self._rate([] if route.source is None else [(route.partition, route.source)]) or 0,
         )
 
     def _rate(self, logs: Iterable[tuple[str, int]]) -> float | None:
         """Return how fast these logs have grown, or None if none was measured before."""
         (began_s, before), (now_s, now) = self._earlier[0], self._earlier[-1]
-        growth = [max(0, now[log] - before[log]) for log in logs if log in before]
+        growth = [max(0, now[log] - before[log]) for log in logs if log in before and log in now]
         return round(sum(growth) / (now_s - began_s), 1) if growth and now_s > began_s else None
 
 
@@ -120,10 +123,11 @@ def readable_bytes(count: float) -> str:
 def describe(progress: Progress) -> str:
     """Return one line, as in `copying orders/0 from broker 1 to broker 4: 12.0 MB done, 88.0 MB left, 10.0 MB/s`."""
     what = progress["copies"][0]["partition"] if progress["count"] == 1 else plural(progress["count"], "replica")
+    shown: Amounts = progress["copies"][0] if progress["count"] == 1 else progress
     source = f"from {_brokers(progress['sources'])}" if progress["sources"] else "without a leader"
     amounts = [
         f"{readable_bytes(amount)}{suffix}"
-        for amount, suffix in zip(amounts_of(progress), (" done", " left", "/s"), strict=True)
+        for amount, suffix in zip(amounts_of(shown), (" done", " left", "/s"), strict=True)
         if amount is not None
     ]
     return f"copying {what} {source} to {_brokers(progress['destinations'])}: {', '.join(amounts) or 'size unknown'}"

@@ -91,6 +91,7 @@ class OngoingPartitionReassignment:
     replicas: list[Int32]
     adding_replicas: list[Int32]
     removing_replicas: list[Int32]
+    throttle: Int64 = tagged(10_000, 0, -1)  # not in Kafka: the bytes per second of this move, or -1 for no limit
 
 
 @message

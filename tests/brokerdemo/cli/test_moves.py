@@ -110,10 +110,25 @@ def test_the_status_of_held_up_moves_has_their_sizes(cli, up, apply, is_external
     applied = apply(f"--within 2s {via}", big=[2], tiny=[2])
     assert re.search(r"copying 2 replicas from broker 1 to broker 2: 0 B done, 1\.\d MB left", applied.err)
     assert is_external or "waiting: broker 2 is cut from broker 1" in applied.err
-    big, tiny, total = cli(f"reassign status {via}").lines[1:]
+    big, tiny, total, why, *cause = cli(f"reassign status {via}").lines[1:]
+    assert why == "not advancing: big/0, tiny/0, because broker 2 receives nothing"
+    assert is_external or cause[0].startswith("broker 2 is cut from broker 1")
     assert re.search(r"1 -> 2 +0 B +1\.\d MB +0 B/s", big)
     assert re.search(r"1 -> 2 +0 B +\d+ B +0 B/s", tiny)
     assert total in cli("status").out
+
+
+@pytest.mark.long
+def test_the_status_of_a_throttled_move_has_its_rate_and_its_time_until_its_target_dies(cli, up, apply):
+    up("-n 2 --topic t:1:1 --set reassign.delay.ms=100")
+    assert apply(t=[1]).code == 0
+    cli("produce t", (b"x" * 999 + b"\n") * 6_000)
+    apply("--throttle 100kB/s --within 1s", t=[2])
+    status = cli("reassign status --json").json
+    assert (status["partitions"][0]["throttle"], status["waits"]) == (100_000, [])
+    assert 20 < status["left_s"] < 600
+    cli("kill 2")
+    assert "not advancing: t/0, because broker 2 is not live" in cli("reassign status").out
 
 
 @pytest.mark.processes

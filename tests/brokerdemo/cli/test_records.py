@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from brokerdemo.cli.consume import Printed, kcat_json, parse_format
-from brokerdemo.cli.reassign import read_plan
+from brokerdemo.cli.reassign_plan import read_plan
 from brokerdemo.common.errors import ClusterError
 from brokerdemo.kafka.record_batch import Record
 from tests.brokerdemo.cli.conftest import Cli

@@ -87,6 +87,7 @@ def test_commands_with_bootstrap(brokers, cli):
         "topics alter ordres -p 9",
         "config get topic:ordres",
         "reassign plan --topic ordres",
+        "reassign plan --topic orders --topic ordres",
         "reassign cancel ordres",
         "elect ordres/0",
         "groups reset-offsets billing --to end --topic ordres",
@@ -95,9 +96,8 @@ def test_commands_with_bootstrap(brokers, cli):
         assert (error["code"], error["why"]) == (3, "there is no topic ordres; did you mean orders?"), line
         assert error["do"] == f"brokerdemo topics list {remote}"
 
-    plan = f"reassign plan --topic orders --topic typo --brokers 1 {remote}"
-    warning, hint = cli(plan).err.splitlines()
-    assert warning.startswith("warning: there is no topic typo")
+    plan = f"reassign plan --topic orders --brokers 1 {remote}"
+    (hint,) = cli(plan).err.splitlines()
     assert hint.endswith(f"brokerdemo {plan} | brokerdemo reassign apply - {remote}")
 
     for command in ("topics alter", "config set", "config get", "config unset"):

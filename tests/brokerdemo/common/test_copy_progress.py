@@ -24,6 +24,14 @@ def test_a_copy_that_has_ended_stays_in_the_total():
     second = meter.measure(1, [BIG], sizes(1_000_000, 2_000_000))
     assert (second["done_bytes"], second["left_bytes"], second["bytes_per_s"]) == (3_000_000, 99_000_000, 3_000_000)
     assert second["copies"][0]["bytes_per_s"] == 1_000_000
+    assert describe(second) == "copying t/0 from broker 1 to broker 4: 1.0 MB done, 99.0 MB left, 1.0 MB/s"
+
+
+def test_a_copy_knows_how_fast_its_source_grows():
+    meter = Meter()
+    meter.measure(0, [BIG], sizes(0))
+    (copy,) = meter.measure(2, [BIG], sizes(600) | {("t/0", 1): 100_001_000})["copies"]
+    assert (copy["bytes_per_s"], copy["written_bytes_per_s"]) == (300, 500)
 
 
 def test_the_rate_of_a_stalled_copy_falls_to_zero():

@@ -19,6 +19,7 @@ from brokerdemo.broker.membership.registration import OUTCOME_UNKNOWN
 from brokerdemo.broker.serving.connection import PendingResponse, handles
 from brokerdemo.broker.serving.kafka_apis import KafkaApis, errors_in
 from brokerdemo.broker.serving.request_handlers.topics import change_topic, check_open_files, check_replicas
+from brokerdemo.broker.settings.definitions import REASSIGN_THROTTLE_RATE
 from brokerdemo.broker.znodes import NO_LEADER, UNTHROTTLED, ElectionRequest, ReplicaAssignment, Topic
 from brokerdemo.common.topic_partition import PartitionKey
 from brokerdemo.kafka.api.reassignments import (
@@ -139,6 +140,7 @@ def list_partition_reassignments(
                 replicas=list(partition.assignment.replicas),
                 adding_replicas=list(partition.assignment.adding),
                 removing_replicas=list(partition.assignment.removing),
+                throttle=partition.assignment.throttle or apis.live.present.get(REASSIGN_THROTTLE_RATE),
             )
             for number, partition in known[name].partitions.items()
             if partition.assignment.moving and (wanted is None or number in wanted[name])
