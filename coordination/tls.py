@@ -116,7 +116,7 @@ def settings_from(values: Mapping[str, str]) -> TlsSettings:
         client_auth=client_auth,
         verify_host=verify_host,
         verify_client_host=verify_host and _true(values, "ssl.clientHostnameVerification", "false"),
-        protocols=protocols or DEFAULT_PROTOCOLS,
+        protocols=protocols or (tuple(_VERSIONS) if values.get("ssl.ciphersuites") else DEFAULT_PROTOCOLS),
         ciphers=_list(values.get("ssl.ciphersuites", "")),
     )
 

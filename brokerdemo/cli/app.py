@@ -200,17 +200,19 @@ def globals_first(argv: list[str]) -> list[str]:
         else:
             rest.append(word)
     if "--cluster" in front:
-        _check_cluster_applies(rest)
+        _check_cluster_applies(rest, front[front.index("--cluster") + 1])
     return front + rest
 
 
-def _check_cluster_applies(words: list[str]) -> None:
+def _check_cluster_applies(words: list[str], cluster: str) -> None:
     """Raise ClusterError if a command line that had `--cluster` would act on another cluster."""
     command = command_of(words) or ""
     if command in _WITH_OWN_CLUSTER:
         raise ClusterError(Code.USAGE, f"`{command}` starts a cluster of its own", "", "leave out --cluster")
     options = {word.partition("=")[0] for word in itertools.takewhile("--".__ne__, words)}
-    if others := options & {"--bootstrap", "-b", *_SELECTING.get(command, ())}:
+    others = options & {"--bootstrap", "-b", *_SELECTING.get(command, ())}
+    agrees = any(pair[0] in others and pair[1] == cluster for pair in itertools.pairwise(words))
+    if others and not agrees and command != "zk":  # whose -b is that of zkCli
         raise ClusterError(Code.USAGE, f"--cluster and {min(others)} both select a cluster", "", "leave one out")
 
 

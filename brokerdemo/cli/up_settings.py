@@ -29,6 +29,8 @@ OPTIONS = {option.name: option for option in up_options().values()}
 """The cluster options by name. Each can be set on the command line, in the environment or in a file."""
 _REPEATABLE = ("topic", "set")
 _NEGATABLE = ("certificates", "like-kafka")
+_CLEARABLE = ("advertise", "racks", "unsafe")
+"""The options whose empty value removes a stored one. Another empty value is probably a variable that is not set."""
 _VARIABLES = {name: "BROKERDEMO_" + name.replace("-", "_").upper() for name in OPTIONS}
 _REPLACES = {
     "brokers": ("broker-ids",),
@@ -165,7 +167,7 @@ def find_settings(
         fixed: The options among these defaults that only the command line overrides.
         reopen: Let the stored options override the environment and the files, and require that there are some.
     """
-    if empty := [name for name in OPTIONS if given.get(name.replace("-", "_")) == ""]:
+    if empty := [name for name in OPTIONS if given.get(name.replace("-", "_")) == "" and name not in _CLEARABLE]:
         raise opt.usage(f"--{empty[0]} is empty", "give it a value, or leave it out")
     typed, *others = _sources(given)
     others = [{name: setting for name, setting in source.items() if name not in fixed} for source in others]
@@ -194,6 +196,8 @@ def _stored_settings(written: Mapping[str, Setting], *, reopen: bool) -> dict[st
         return {}
     stored = stored_options.read(root, is_required=reopen)
     stored.pop("set", None)  # the znodes have these settings, and they may have been changed there
+    if not reopen:
+        stored.pop("unsafe", None)  # nobody should get that without asking for it
     settings = {name: Setting(text, os.fspath(root / state_dir.OPTIONS_FILE)) for name, text in stored.items()}
     if stored.get("connect"):
         settings = {name: settings[name] for name in settings.keys() - _REPLACES["connect"]}
@@ -226,7 +230,8 @@ def written_settings(given: Given) -> dict[str, Setting]:
 def _sources(given: Given) -> list[dict[str, Setting]]:
     """Return the options of the command line, of the environment and of each file, in the order of their precedence."""
     flags = {name: given.get(name.replace("-", "_")) for name in OPTIONS}
-    typed = {name: Setting(_text(name, flag), f"--{name}") for name, flag in flags.items() if flag or flag is False}
+    flags = {name: flag for name, flag in flags.items() if flag or flag is False or (flag == "" and name in _CLEARABLE)}
+    typed = {name: Setting(_text(name, flag), f"--{name}") for name, flag in flags.items()}
     config_home = Path(os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config"))
     paths = [Path("brokerdemo.toml"), config_home / "brokerdemo/config.toml"]
     return [typed, _read_environment(), *(_read_file(path.absolute()) for path in paths if os.path.lexists(path))]
@@ -279,7 +284,8 @@ def _read_environment() -> dict[str, Setting]:
     """Return the options in the environment. Raise ClusterError for a variable whose name is nearly that of one."""
     for variable in sorted(os.environ.keys() - _VARIABLES.values()):
         prefix, _, name = variable.lower().replace("_", "-").partition("-")
-        if prefix == "brokerdemo" and (meant := difflib.get_close_matches(name, OPTIONS, cutoff=0.85)):
+        is_ours = prefix == "brokerdemo" and not os.environ[variable].startswith("tcp://")  # as of a Kubernetes service
+        if is_ours and (meant := difflib.get_close_matches(name, OPTIONS, cutoff=0.85)):
             raise opt.usage(f"${variable} is not an option of `up`", f"rename it to {_VARIABLES[meant[0]]}")
     return {name: Setting(os.environ[key], f"${key}") for name, key in _VARIABLES.items() if key in os.environ}
 

@@ -306,6 +306,7 @@ class ClusterContext:
             "is_temporary": self.options.ends_with_owner,
             "started_by_group": self.options.process_group,
             "topics": [[topic.name, topic.partitions, topic.rf] for topic in self.options.initial_topics],
+            "topic_settings": {topic.name: topic.settings for topic in self.options.initial_topics if topic.settings},
             "topics_grow_to": self.options.topics_grow_to,
             "settings": initial_settings(self.options, self.data.stored_options),
         }

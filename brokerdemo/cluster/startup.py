@@ -401,7 +401,7 @@ class Startup:
             # `create` gives up if the service is silent for a second, as it can be while all hosts restart.
             await self._context.coordination.read_or_last_known(silent_s=math.inf)
             try:
-                await topics.create(self._context, topic.name, topic.partitions, topic.rf, grows_to=grows_to)
+                await topics.create(self._context, topic.name, topic.partitions, topic.rf, topic.settings, grows_to)
             except ClusterError as error:
                 if error.code != Code.CONFLICT and topic.name not in self._context.coordination.last_known.topics:
                     raise
@@ -438,7 +438,8 @@ class Startup:
 
         A topic that the data was last started with passes, because it may have been altered since.
         """
-        if topic.text in (topic.name, *self._context.data.stored_options.get("topic", "").split(",")):
+        stored = self._context.data.stored_options.get("topic", "").split(",")
+        if {topic.text, replace(topic, has_default_rf=False).text} & {topic.name, *stored}:  # 0.9 stored the default rf
             return
         state, _fresh = await self._context.coordination.read_or_last_known(silent_s=math.inf)
         rf = len(state.partitions[TopicPartition(topic.name, 0)].target)

@@ -19,6 +19,10 @@ def check(data_root: Path, options: UpOptions) -> None:
             what = f"this start would open the data in {data_root} without its --{name}; nothing was changed"
             do = f"add --{name}\nor to give it up: delete its line in {data_root / OPTIONS_FILE}"
             raise ClusterError(Code.USAGE, what, "the stored option is overridden with an empty or false value", do)
+    setting = stored_options.initial_settings(options, stored).get("session.timeout.ms")
+    if setting and str(options.session_timeout_ms) not in (setting, stored.get("session-timeout")):
+        what, why = "the session timeout cannot be applied", f"the data has the setting session.timeout.ms={setting}"
+        raise ClusterError(Code.USAGE, what, why, f"--set session.timeout.ms={options.session_timeout_ms}")
     check_coordination_data(data_root, options)
     brokers = stored_brokers(data_root)
     if absent := sorted(set(brokers) - set(options.ids)):

@@ -70,6 +70,8 @@ class TopicSpec:
     has_default_rf: bool = field(default=False, compare=False, repr=False)
     """True if the user has left out the replication factor."""
     has_default_partitions: bool = field(default=False, compare=False, repr=False)
+    cleanup_policy: str = field(default="", repr=False)
+    """The fourth field, which KAFKA_CREATE_TOPICS and `up --topic` can have."""
 
     @classmethod
     def parse(cls, text: str) -> TopicSpec:
@@ -88,8 +90,12 @@ class TopicSpec:
     @property
     def text(self) -> str:
         """The topic as the user has written it. This is the inverse of `parse`."""
-        written = [self.name, self.partitions, self.rf]
-        return ":".join(map(str, written[: 1 if self.has_default_partitions else 2 if self.has_default_rf else 3]))
+        written = filter(None, [self.name, self.partitions, self.rf, self.cleanup_policy])
+        return ":".join(map(str, [*written][: 1 if self.has_default_partitions else 2 if self.has_default_rf else 4]))
+
+    @property
+    def settings(self) -> dict[str, str]:
+        return {"cleanup.policy": self.cleanup_policy} if self.cleanup_policy else {}
 
     def on(self, brokers: int) -> TopicSpec:
         """Return this topic for a cluster of so many brokers, which caps the default replication factor."""
@@ -222,7 +228,13 @@ def _topics(text: str) -> tuple[TopicSpec, ...]:
     words = _words(text)
     if "none" in words and len(words) > 1:
         raise ValueError("'none' cannot be combined with a topic")
-    return tuple(TopicSpec.parse(word) for word in words if word != "none")
+    return tuple(_topic(word) for word in words if word != "none")
+
+
+def _topic(text: str) -> TopicSpec:
+    if with_policy := re.fullmatch(r"(.+:\d+:\d+):(compact|delete)", text):
+        return replace(TopicSpec.parse(with_policy[1]), cleanup_policy=with_policy[2])
+    return TopicSpec.parse(text)
 
 
 def _assignments(text: str) -> tuple[tuple[str, str], ...]:
@@ -541,7 +553,7 @@ class UpOptions:
     @property
     def selected_settings(self) -> Selection:
         """The `settings` to store, and a note about those that have no effect."""
-        return select("cluster", {key: text for key, text in self.settings if dotted(key) != _TOPICS})
+        return select("cluster", {key: text for key, text in self.settings if not dotted(key).startswith(_TOPICS)})
 
     @property
     def restart_awaits_expiry(self) -> bool:
@@ -589,8 +601,9 @@ class UpOptions:
     def written_topics(self) -> tuple[TopicSpec, ...] | None:
         """The `topics`, and the further ones of KAFKA_CREATE_TOPICS. None if the user has named neither."""
         named = {topic.name for topic in self.topics or ()}
-        words = (word for key, text in self.settings if dotted(key) == _TOPICS for word in _words(text))
-        further = [TopicSpec.parse(word) for word in words if word.partition(":")[0] not in named]
+        variables = {dotted(key): text for key, text in self.settings}
+        listed = variables.get(_TOPICS, "").replace(variables.get(f"{_TOPICS}.separator") or ",", ",")
+        further = [_topic(word) for word in _words(listed) if word.partition(":")[0] not in named]
         return (*(self.topics or ()), *further) if further else self.topics
 
     @property

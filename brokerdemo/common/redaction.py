@@ -32,7 +32,10 @@ _NAME_OF_SECRET = re.compile(
     r"pas+w|pwd|passphrase|passcode|secret|credential|jaas|token(?!iz|s)|key$|((?<!by)pass|pw|auth)(?![a-z])",
     re.IGNORECASE,
 )
-_NAME_OF_PLACE = re.compile(r"^(OLD)?PWD$|(?i:[\W_](file|path|dir|location|sock)$)")
+_NAME_OF_PLACE_OR_SWITCH = re.compile(
+    r"^(OLD)?PWD$|(?i:[\W_](file|path|dir|location|sock|enabled?)$|(?<![a-z])(allow|disable|enable|no|require|use)[\W_])"
+)
+_NAME_WITH_SECRET = re.compile(r"PASS|_PWD|SECRET|TOKEN|CREDENTIAL", re.IGNORECASE)
 _NAME = re.compile(r"""(?<![\w.-])(?P<name>[\w.-]+)["']?\s*[=:]\s*""")
 _VALUE = re.compile(r"""(["'])(?P<quoted>.*?)\1|(?P<bare>[^\s&;,}]*)""")
 _PASSWORD_IN_URL = re.compile(r"://[^\s/:]*:(\S+)@")
@@ -86,6 +89,7 @@ def secrets_of(command: str, environment: Mapping[str, str]) -> set[str]:
     for name, value in environment.items():
         named |= {value} if _is_name_of_secret(name) else {*named_secrets(value)}
     guessed = {*_values_in(command)} | {environment.get(name, "") for name in _variables_in(command)}
+    guessed |= {value for name, value in environment.items() if _NAME_WITH_SECRET.search(name)}
     guessed |= {part for value in environment.values() if _WORD.fullmatch(value) for part in _unusual_parts(value)}
     return named | {text for text in guessed if len(text) >= SHORTEST_GUESS and not _is_file_or_address(text)}
 
@@ -112,8 +116,8 @@ def _pattern(secret: str) -> str:
 
 
 def _is_name_of_secret(name: str) -> bool:
-    """Return True for `--api-key` or `DB_PASSWORD`, and False for `DB_PASSWORD_FILE`."""
-    return bool(_NAME_OF_SECRET.search(name)) and not _NAME_OF_PLACE.search(name) and name != VARIABLE
+    """Return True for `--api-key` or `DB_PASSWORD`, and False for `DB_PASSWORD_FILE` or `USE_TOKEN`."""
+    return bool(_NAME_OF_SECRET.search(name)) and not _NAME_OF_PLACE_OR_SWITCH.search(name) and name != VARIABLE
 
 
 def named_secrets(text: str) -> Iterator[str]:

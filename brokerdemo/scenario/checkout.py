@@ -121,6 +121,7 @@ class Checkout:
         has_other_venv = self._venv is not None and self._venv.resolve() != Path(sys.prefix).resolve()
         has_started_again = environment == dict(os.environ) and sys.flags.safe_path
         if (has_other_package or has_other_venv) and not has_started_again:
+            print(f"starting again with the brokerdemo of {self.root}", file=sys.stderr, flush=True)
             try:
                 os.execve(self.python, [self.python, "-P", "-m", "brokerdemo", *sys.argv[1:]], environment)
             except OSError as error:

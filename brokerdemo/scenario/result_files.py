@@ -70,8 +70,8 @@ def _earlier_results(directory: Path) -> Iterator[Path]:
                 raise ClusterError(Code.CONFLICT, what, why, f"--out {directory / 'results'}")
             yield from [directory / name] if start else []
     with suppress(FileNotFoundError, ValueError):
-        rows = json.loads((directory / "result.json").read_bytes()).get("results", ())
-        yield from filter(Path.exists, (directory / Path(row["directory"]).name for row in rows))
+        for row in json.loads((directory / "result.json").read_bytes()).get("results", ()):
+            yield from _earlier_results(directory / Path(row["directory"]).name)
         yield from directory.glob("logs-run[0-9]*")
 
 
@@ -85,9 +85,10 @@ def _set_aside(earlier: dict[Path, Path], junit: Path | None) -> Path | None:
     if junit:
         shutil.copyfile(junit, aside / f"earlier-{junit.name}")
     for path, place in earlier.items():
-        if earlier.keys().isdisjoint(path.parents):
-            (aside / place).parent.mkdir(parents=True, exist_ok=True)
-            shutil.move(path, aside / place)
+        (aside / place).parent.mkdir(parents=True, exist_ok=True)
+        shutil.move(path, aside / place)
+        with suppress(OSError):  # unless it has other files
+            path.parent.rmdir()
     return aside
 
 

@@ -51,6 +51,7 @@ request_stale_latency_check request_throttle_drop_stale request_throttle_stall_t
 requireKerberosConfig security.auth_to_local serializeLastProcessedZxid.enabled server.realm serverCnxnFactory
 serverSnapshotCompression sessionTracker.expiryRounding snapshot.compression.stream.mode snapshot.trust.empty
 snapsync.scheduler ssl.handshakeDetectionTimeoutMillis ssl.sslProvider test.allowDiscontinuousProposals
+auditlog.threshold client.secure clientCnxnSocket sasl.client sasl.client.username sasl.clientconfig ssl.client.enable
 testingonly.initialZxid watcherCleanIntervalInSeconds watcherCleanThreadsNum watcherCleanThreshold watchManagerName
 """
 IGNORED = frozenset(_ENSEMBLE.split()) | frozenset(_INTERNALS.split())

@@ -1,11 +1,13 @@
 """An input that a command cannot apply is refused with exit code 2, before anything is started or changed."""
 
+import shlex
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
 from brokerdemo.cli import produce
+from brokerdemo.cli.app import globals_first
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.processes import launcher
 from brokerdemo.common.errors import ClusterError, Code
@@ -66,7 +68,7 @@ def test_an_empty_value_is_not_taken_for_a_missing_option(option: str, cli: Cli)
         ("up --topic a:1:1 --topic a:2:1", "topic a is given twice"),
         ("up --topic none --topic a", "'none' cannot be combined"),
         ("up --session-timeout 3s --set session.timeout.ms=9000", "contradicts the session timeout"),
-        ("up --set KAFKA_CREATE_TOPICS=a:1:1:compact", "is not a topic"),
+        ("up --set KAFKA_CREATE_TOPICS=a:1:1:tight", "is not a topic"),
         ("up --host 0.0.0.0 --set unclean.leader.election.enable=true", "works on loopback only"),
         ("up -n 1 --topic t:1:2", "try: -n 2, or"),
         ("up --cluster a --name b", "--cluster and --name both"),
@@ -107,6 +109,20 @@ def test_settings_that_describe_the_cluster_are_applied_as_its_options(passed: P
     options = passed("up --topic a:2:1 --set KAFKA_CREATE_TOPICS=a:1:1,b:3:2 --set session.timeout.ms=18000")[0]
     assert [topic.text for topic in options.initial_topics] == ["a:2:1", "b:3:2"]
     assert (options.session_timeout_ms, options.selected_settings.note) == (18_000, "")
+
+
+def test_the_topics_of_an_image_can_have_a_cleanup_policy_and_another_separator(passed: Passed) -> None:
+    line = ["up", "--set", "KAFKA_CREATE_TOPICS=a:1:1;b:2:1:compact", "--set", "KAFKA_CREATE_TOPICS_SEPARATOR=;"]
+    topics = passed(shlex.join(line))[0].initial_topics
+    assert [(it.text, it.settings) for it in topics] == [
+        ("a:1:1", {}),
+        ("b:2:1:compact", {"cleanup.policy": "compact"}),
+    ]
+
+
+@pytest.mark.parametrize("line", ["zk --cluster a get -b /x", "up --cluster a --name a"])
+def test_an_option_that_selects_no_other_cluster_passes(line: str) -> None:
+    assert globals_first(line.split())[:2] == ["--cluster", "a"]
 
 
 def test_the_command_line_overrides_what_contradicts_it_in_a_file(passed: Passed) -> None:

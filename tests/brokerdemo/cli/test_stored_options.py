@@ -63,6 +63,24 @@ def test_options_that_give_up_a_protection_or_a_broker_are_refused(file: str, sa
     assert (ran.code, says in " ".join(ran.err.split()), "hunter2" in ran.out + ran.err) == (2, True, False), ran.err
 
 
+def test_only_reopen_restores_an_unsafe_option(passed: Passed) -> None:
+    store(SECURE, unsafe="no-fence")
+    lines = [
+        "up --data data",
+        "run --data data -- true",
+        "up --data data --reopen --unsafe=",
+        "up --data data --reopen",
+    ]
+    assert [bool(passed(line)[0].unsafe) for line in lines] == [False, False, False, True]
+
+
+def test_a_session_timeout_that_a_stored_setting_would_override_is_refused(cli: Cli) -> None:
+    store(SECURE, set="session.timeout.ms=18000")
+    assert cli("up --data data --print-config").code == 0
+    ran = cli("up --data data --print-config --session-timeout 2s")
+    assert (ran.code, "--set session.timeout.ms=2000" in ran.err) == (2, True), ran.err
+
+
 def test_a_damaged_file_is_not_taken_for_a_missing_one(cli: Cli) -> None:
     store(SECURE)
     FILE.write_text(FILE.read_text()[:-2])

@@ -58,6 +58,7 @@ def test_only_the_program_of_a_command_is_shown(command, shown, monkeypatch):
         ('ctl "$NAMED"', "swordfish"),
         ("./uses-its-environment.sh", "sw0rdfish-2"),
         ("./uses-its-environment.sh", "marlinfish"),
+        ("./uses-its-environment.sh", "sailfish"),
         ("mysql -pswordfish", "swordfish"),
         ("mysql -pswordfish", "-pswordfish"),
         ("ctl --token /k9Xq7Lm2", "/k9Xq7Lm2"),
@@ -68,6 +69,7 @@ def test_the_output_of_a_command_lacks_the_values_that_it_was_given(command, sec
     monkeypatch.setenv("NAMED", "swordfish")
     monkeypatch.setenv("UNNAMED", "sw0rdfish-2")
     monkeypatch.setenv("PGPASSWORD", "marlinfish")
+    monkeypatch.setenv("API_TOKENS", "sailfish")
     assert shown_output(f"login with {secret} failed", command) == "login with [hidden] failed"
 
 
@@ -106,7 +108,7 @@ def test_a_short_secret_inside_an_argument_is_hidden(command):
 
 
 def test_a_name_that_only_resembles_that_of_a_secret_hides_nothing(monkeypatch):
-    for name in ("PWD", "DB_PASSWORD_FILE", "TOKENIZERS_PARALLELISM", "MAX_TOKENS", "BYPASS", "AUTHOR"):
+    for name in ("PWD", "DB_PASSWORD_FILE", "TOKENIZERS_PARALLELISM", "MAX_TOKENS", "BYPASS", "AUTHOR", "DISABLE_AUTH"):
         monkeypatch.setenv(name, "/usr")
     assert shown_output("--topic is in /usr", "shop --no-auth --topic /usr") == "--topic is in /usr"
 
