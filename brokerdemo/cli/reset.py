@@ -46,7 +46,7 @@ def reset(
     """Reset the cluster to its initial state.
 
     Heals all faults, restarts dead brokers, and deletes all records, consumer groups and settings. Only the topics
-    that the cluster was started with remain. If you started the cluster by hand, it asks first, and without a terminal
+    and settings of `up` remain. If you started the cluster by hand, it asks first, and without a terminal
     it refuses.
     """
     opt.duration_ms(within, "--within")  # reject an invalid duration before anything is changed

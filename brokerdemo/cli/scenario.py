@@ -235,7 +235,7 @@ def run(
             A name replaces the same one in the scenario's `vary`. With `--on` or `--bootstrap`, only the load,
             settings and parameters can vary, and with `--bootstrap` also the topics. The limit is 100 variants.
         --against: Each checkout runs the brokerdemo in its top directory, or else that of its `.venv`, or else the
-            running one. Its top directory, its `src` and its counterparts of `sys.path` come first for imports, and it
+            running one. Its own copies of the installed projects and of `sys.path` come first for imports, and it
             is refused if it still imports a module of the other. The baseline runs its own file at the scenario's path,
             or ours in that place, and is ended if it hangs. Its thresholds and assertions are not judged. With
             `--vary`, each variant is compared with the same one there. `--against .` shows how much equal code differs.

@@ -84,7 +84,7 @@ class TopicSpec:
                 "a topic is NAME:PARTITIONS:REPLICATION-FACTOR",
                 suggest("up", "--topic", "orders:6:3"),
             )
-        defaults = {"has_default_partitions": not parsed[2], "has_default_rf": not parsed[3]}
+        defaults: dict[str, Any] = {"has_default_partitions": not parsed[2], "has_default_rf": not parsed[3]}
         return cls(name=parsed[1], partitions=int(parsed[2] or 6), rf=int(parsed[3] or 3), **defaults)
 
     @property

@@ -10,7 +10,7 @@ import shlex
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import pairwise
 lazy import json
-lazy from urllib.parse import quote
+lazy from urllib.parse import quote, unquote
 
 OPTION, VARIABLE = "--show-secrets", "BROKERDEMO_SHOW_SECRETS"
 HIDDEN = "[hidden]"
@@ -122,7 +122,8 @@ def _is_name_of_secret(name: str) -> bool:
 
 def named_secrets(text: str) -> Iterator[str]:
     """Yield the values that are named like secrets, as in `--token x`, `PASSWORD=x`, `{"key": "x"}` and `//ann:x@`."""
-    yield from _PASSWORD_IN_URL.findall(text)
+    for password in _PASSWORD_IN_URL.findall(text):
+        yield from (password, unquote(password))
     for match in _NAME.finditer(text):
         if _is_name_of_secret(match["name"]) and (value := _VALUE.match(text, match.end())):
             yield from (value["quoted"] or value["bare"] or "", text[match.end() :].strip("'\""))

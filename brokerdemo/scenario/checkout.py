@@ -14,6 +14,7 @@ import sys
 import tempfile
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, suppress
+from importlib import metadata
 from pathlib import Path
 from typing import Any, Final
 
@@ -71,7 +72,8 @@ class Checkout:
     """One side of a comparison, and the code that it runs.
 
     Its brokerdemo is the package in its top directory, or else that of its `.venv`, or else the running one. Its top
-    directory, its `src` and its counterparts of `sys.path` come first for imports, before any installed copy.
+    directory, the directories that were installed from either side, their `src` and its counterparts of `sys.path` come
+    first for imports, also in the programs that a scenario starts.
     """
 
     def __init__(self, root: Path, other_root: Path) -> None:
@@ -94,6 +96,10 @@ class Checkout:
         place = self.place_of(path)
         return place if place and place.exists() else None
 
+    def _own_copy_of(self, path: Path) -> Path | None:
+        """Return this side's copy of a directory that is in either side."""
+        return self.twin_of(path) or (path if path.is_relative_to(self.root) else None)
+
     def why_mixed(self, files: Iterable[object]) -> str:
         """Name a module among the imported `files` that is the other side's instead of this one's, or return ""."""
         unchecked = {file for file in files if isinstance(file, str)} - self._checked
@@ -107,7 +113,9 @@ class Checkout:
         """Return our environment, changed so that imports find this side's code."""
         inherited = [Path(entry).resolve() for entry in os.environ.get("PYTHONPATH", "").split(os.pathsep) if entry]
         twins = map(self.twin_of, [*inherited, *map(Path, sys.path), PACKAGE.parent])
-        paths = [self.root, self.root / "src", *twins, *(path for path in inherited if not self.twin_of(path))]
+        projects = [self.root, *filter(None, map(self._own_copy_of, _installed_directories()))]
+        sources = [path for project in projects for path in (project, project / "src")]
+        paths = [*sources, *twins, *(path for path in inherited if not self.twin_of(path))]
         environment = {**os.environ, "PYTHONPATH": _search_path(path for path in paths if path and path.exists())}
         if self._venv:
             environment["PATH"] = _search_path([self._venv / "bin", *os.get_exec_path()])
@@ -128,6 +136,13 @@ class Checkout:
                 raise ClusterError(Code.ENVIRONMENT, f"{self.python} cannot be started", str(error.strerror)) from None
         os.environ.update(environment)
         sys.path[:0] = environment["PYTHONPATH"].split(os.pathsep)
+
+
+def _installed_directories() -> Iterator[Path]:
+    """Yield the directories from which packages were installed. Their commands would run that copy on both sides."""
+    for origin in (distribution.origin for distribution in metadata.distributions()):
+        if origin is not None and hasattr(origin, "dir_info"):
+            yield Path.from_uri(origin.url).resolve()
 
 
 def _search_path(entries: Iterable[object]) -> str:

@@ -108,7 +108,7 @@ def markdown(results: Sequence[Result]) -> str:
     for table in tables_of(results):
         blocks += [_markdown_table(table), *map(_code, table.notes)]
     thresholds = [
-        [_code(result.name), _code(verdict.threshold.label), result.value_of(verdict), _outcome(verdict)]
+        [_code(result.name), _code(verdict.threshold.label), result.value_of(verdict), _outcome(verdict, result)]
         for result in results
         if report.shows_thresholds(result)
         for verdict in result.verdicts
@@ -122,8 +122,9 @@ def markdown(results: Sequence[Result]) -> str:
     return "\n\n".join([*blocks, *map(_code, report.code_lines(results))]) + "\n"
 
 
-def _outcome(verdict: ThresholdVerdict) -> str:
+def _outcome(verdict: ThresholdVerdict, result: Result) -> str:
     word = "passed" if verdict.passed else "**failed**" if verdict.is_judged else "**not judged**"
+    word += " so far" if result.is_interrupted else ""
     return f"{word} {_code(verdict.note)}".rstrip()
 
 

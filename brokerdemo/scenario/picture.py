@@ -162,7 +162,9 @@ def _verdict_lines(result: Result) -> list[str]:
     """Return the verdict, why a run has failed, and the thresholds with their values."""
     verdicts = _shown_verdicts(result)
     reasons = [result.trouble.summary] if result.trouble and result.trouble.phase != "thresholds" else []
-    reasons += [result.reasons([verdict]) for verdict in verdicts[:_THRESHOLDS_MAX]]
+    for verdict in verdicts[:_THRESHOLDS_MAX]:
+        is_beside_failure = not verdict.is_judged and any(other.has_failed for other in verdicts)
+        reasons.append("not judged: " * is_beside_failure + result.reasons([verdict]))
     reasons += [f"and {len(verdicts) - _THRESHOLDS_MAX} more"] * (len(verdicts) > _THRESHOLDS_MAX)
     texts = [": ".join([verdict_word(result), *reasons[:1]]), *reasons[1:]]
     return [line for text in texts for line in textwrap.wrap(visible_line(text), _CAPTION_WIDTH, max_lines=5)]

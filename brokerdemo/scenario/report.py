@@ -218,7 +218,8 @@ def shows_thresholds(result: Result) -> bool:
 def _verdict_line(result: Result, verdict: ThresholdVerdict, paint: Paint) -> str:
     mark = paint("pass", "good") if verdict.passed else paint("FAIL" if verdict.is_judged else "   ?", "bad")
     more = f"n={verdict.n}" + (f" ({verdict.note})" if verdict.note else "")
-    if not verdict.passed and verdict.worst is not None:
+    is_shared = verdict.threshold.aggregation == "count" and verdict.worst and verdict.worst.value != verdict.value
+    if not verdict.passed and verdict.worst is not None and not is_shared:  # no single run is to blame for a sum
         more += f"   run {verdict.worst.run}" + (f", fault {verdict.worst.fault}" if verdict.worst.fault else "")
     return f"  {mark}  {_columns(result, verdict)}   {more}"
 

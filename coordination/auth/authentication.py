@@ -80,9 +80,8 @@ class AuthSettings:
 
 
 def knows(key: str) -> bool:
-    """Return whether `key` is an authentication setting, with or without the `zookeeper.` prefix."""
-    name = key.removeprefix("zookeeper.")
-    return name in KEYS or name.startswith(("authProvider.", "superUser."))
+    """Return whether `key` is an authentication setting. It is given without the `zookeeper.` prefix."""
+    return key in KEYS or key.startswith(("authProvider.", "superUser."))
 
 
 def read(properties: Mapping[str, str], *, jaas_text: str | None = None, secure: bool = False) -> AuthSettings:

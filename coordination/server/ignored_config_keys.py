@@ -200,8 +200,8 @@ def nearest(key: str, read: Iterable[str]) -> str | None:
     if key in _GUIDE_NAMES:
         return _GUIDE_NAMES[key]
     by_lower = {each.lower(): each for each in (*read, *tls.KEYS, *authentication.KEYS, *IGNORED, *REFUSED, *EXPLAINED)}
-    if key.lower() in by_lower:
-        return by_lower[key.lower()]
+    if (plain := key.lower().removeprefix("zookeeper.")) in by_lower:  # only a Java property has that prefix
+        return by_lower[plain]
     if behind_a_prefix := [name for name in by_lower if name.endswith("." + key.lower())]:
         return by_lower[behind_a_prefix[0]]
     close = difflib.get_close_matches(key.lower(), by_lower, n=1, cutoff=0.8)

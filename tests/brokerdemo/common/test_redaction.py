@@ -101,7 +101,13 @@ def test_a_value_that_is_named_like_a_secret_is_hidden_whatever_its_length_or_sh
 
 
 @pytest.mark.parametrize(
-    "command", ["shop postgres://ann:k9@db", "shop 'http://db/?password=k9&a=b'", """shop '{"token": "k9", "a": 1}'"""]
+    "command",
+    [
+        "shop postgres://ann:k9@db",
+        "shop postgres://ann:k%39@db",
+        "shop 'http://db/?password=k9&a=b'",
+        """shop '{"token": "k9", "a": 1}'""",
+    ],
 )
 def test_a_short_secret_inside_an_argument_is_hidden(command):
     assert shown_output("login with k9 failed", command) == "login with [hidden] failed"

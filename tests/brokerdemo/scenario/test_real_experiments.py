@@ -102,6 +102,20 @@ def test_our_side_prefers_its_own_code_to_an_installed_copy(here, monkeypatch):
     assert (words[1:4], environment["PYTHONPATH"].split(os.pathsep)[0]) == (["-P", "-m", "brokerdemo"], str(here))
 
 
+@pytest.mark.parametrize("installed_from", ["main", "branch"])
+def test_the_command_of_an_installed_project_runs_the_code_of_its_side(installed_from, here, tmp_path):
+    for name in ("main", "branch"):
+        (tmp_path / name / "backend").mkdir()
+        (tmp_path / name / "backend/cart.py").write_text(f"print({name!r})")
+    (record := tmp_path / "site/cart-1.dist-info").mkdir(parents=True)
+    origin = {"url": (tmp_path / installed_from / "backend").as_uri(), "dir_info": {"editable": True}}
+    (record / "direct_url.json").write_text(json.dumps(origin))
+    sys.path.append(str(record.parent))
+    sides = checkout.both_sides(Path("../main"))
+    printed = [subprocess.check_output([side.python, "-m", "cart"], env=side.environment()) for side in sides]
+    assert printed == [b"branch\n", b"main\n"]
+
+
 @pytest.mark.long
 def test_each_clone_runs_its_own_brokerdemo_and_the_output_says_so(here, home):  # noqa: F811
     for clone in (here, here.with_name("main")):

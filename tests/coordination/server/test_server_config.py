@@ -282,3 +282,8 @@ def test_a_value_that_cannot_be_used_is_named_with_its_key(cfg: dict[str, str], 
 def test_a_data_directory_is_required_unless_in_memory() -> None:
     with pytest.raises(ConfigError, match="--data"):
         build({}, {}, {})
+
+
+def test_a_key_with_the_prefix_of_a_java_property_is_not_dropped() -> None:
+    with pytest.raises(ConfigError, match="Did you mean sessionRequireClientSASLAuth"):
+        build({"zookeeper.sessionRequireClientSASLAuth": "true"}, {}, IN_MEMORY)
