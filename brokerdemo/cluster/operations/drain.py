@@ -5,7 +5,7 @@ nothing assigns a replica to that broker (`controller.model.Draining`). A drain 
 command can repair what it is waiting for.
 """
 
-from collections.abc import AsyncIterator, Collection, Mapping
+from collections.abc import AsyncIterator, Collection
 from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 
@@ -14,7 +14,6 @@ import trio
 import coordination
 from brokerdemo.broker import znodes
 from brokerdemo.broker.core.controller.moves.drains import drain_obstacle
-from brokerdemo.broker.core.controller.placement import replace_brokers
 from brokerdemo.cluster import damaged_logs, obstacles
 from brokerdemo.cluster.cluster_state import ClusterState, Registration
 from brokerdemo.cluster.context import ClusterContext
@@ -157,16 +156,8 @@ async def _mark(context: ClusterContext, state: ClusterState, ids: frozenset[int
 async def _request_moves(
     context: ClusterContext, state: ClusterState, ids: frozenset[int], prober_replicas_min: int
 ) -> None:
-    """Request the moves that the controller may not plan by itself.
-
-    It never lowers a replication factor. On another host, it may also run a release that ignores /admin/draining.
-    """
-    if state.controller is None:
-        return
-    moves: Mapping[PartitionKey, tuple[int, ...]] = _fewer_prober_replicas(state, ids, prober_replicas_min)
-    if not moves and state.controller.broker not in context.brokers.by_id:
-        moves = replace_brokers(state.targets, state.racks, ids).assignments
-    if moves:
+    """Request the moves that lower the prober's replication factor, which the controller never does by itself."""
+    if state.controller is not None and (moves := _fewer_prober_replicas(state, ids, prober_replicas_min)):
         async with context.coordination.client("remove") as zk:
             with suppress(coordination.NodeExistsError):  # an earlier request is still pending
                 await zk.create(znodes.REASSIGN_PARTITIONS, znodes.ReassignRequest(moves).encode())

@@ -174,19 +174,25 @@ class _Topic:
 
     def arcs_from(self, source: _Load) -> _Arcs:
         """Return the moves that shorten a chain. A move costs 1 if it adds a copy, and -1 if it saves one."""
-        arcs = {}
+        arcs, by_rack = {}, {}
         copied = source.movable & ~source.current
         lowest = source.distance - bool(copied)
         for target in self.loads.values():
             if target.distance <= lowest or not (able := source.movable & target.vacant):
                 continue
             if source.rack != target.rack:
-                able &= self._able_to_change_rack(source.rack, target.rack)
+                if target.rack not in by_rack:
+                    by_rack[target.rack] = self._able_to_change_rack(source.rack, target.rack)
+                if not (able := able & by_rack[target.rack]):
+                    continue
             saving, returning = able & copied, able & target.current
-            via = (saving & returning) or (saving | returning) or able
-            distance = source.distance + 1 - bool(saving & returning) - bool(saving | returning)
-            if via and distance < target.distance:
-                arcs[target] = distance, via
+            if via := saving & returning:
+                arcs[target] = source.distance - 1, via
+            elif via := saving | returning:
+                if source.distance < target.distance:
+                    arcs[target] = source.distance, via
+            elif source.distance + 1 < target.distance:
+                arcs[target] = source.distance + 1, able
         return arcs
 
     def _able_to_change_rack(self, source: str, target: str) -> int:

@@ -149,8 +149,10 @@ class _Search:
 
     def run(self) -> None:
         self._descend()
-        # A partition with one follower cannot be reordered, and may need an exchange among three brokers. That is slow.
-        if any(len(layout.replicas) == 2 for layout in self._partitions):
+        # A partition with one follower cannot be reordered, and may need an exchange among three brokers. That is slow,
+        # and among different topics it would rarely keep them all even.
+        is_one_topic = len({layout.topic for layout in self._partitions}) == 1
+        if is_one_topic and any(len(layout.replicas) == 2 for layout in self._partitions):
             self._takes_detours = True
             self._descend()
 
