@@ -245,7 +245,8 @@ class Custody:
             shows_read = output.batch is not None and topic in self._consumed_relays
             read_ns = self._history.reads.first_read_ns(record.topic_partition, record.offset) if shows_read else 0
             # Without an acknowledgement, the service has relied on luck.
-            return _Copy(inf if _is_unconfirmed(output) else output.safe_ns, commit_ns, topic, why, read_ns)
+            is_unconfirmed = output.batch is not None and output.batch.lacks_acknowledgement
+            return _Copy(inf if is_unconfirmed else output.safe_ns, commit_ns, topic, why, read_ns)
 
         if matches := self._matches(topic, stored):
             yield from ((inputs[0], copy(each, stored[each], doubt)) for inputs, records in matches for each in records)
@@ -299,10 +300,6 @@ def relay_topics(history: ProgramHistory) -> set[str]:
 
 def _with_later_commit(earlier: _Copy, copy: _Copy) -> _Copy:
     return copy._replace(committed_ns=max(earlier.committed_ns, copy.committed_ns))
-
-
-def _is_unconfirmed(output: Output) -> bool:
-    return output.batch is not None and output.batch.lacks_acknowledgement
 
 
 def _release(committed_ns: float, copies: Sequence[_Copy]) -> tuple[float, str]:

@@ -190,13 +190,6 @@ class Findings:
 
     # --- records
 
-    @cached_property
-    def fates(self) -> Mapping[TopicRecord, Fate]:
-        """The fate of each input. If it needs outputs in several topics, that is the most serious of its fates."""
-        order = list(Kind)
-        every = sorted(self.having(*Kind), key=lambda fate: order.index(fate.kind), reverse=True)
-        return {fate.trace.record: fate for fate in every}
-
     def having(self, *kinds: Kind) -> list[Fate]:
         return [fate for comparison in self.comparisons for fate in comparison.having(*kinds)]
 

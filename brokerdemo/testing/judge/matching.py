@@ -1,7 +1,7 @@
 """Matches a service's output records to the input records that caused them.
 
 An output usually carries something that identifies its input: the key, the whole value, a word or number in the value,
-a JSON field or a header. This module calls each of these a *place* in a record. `match` looks for the pair of places,
+a JSON field or a header. This module calls each of these a *place* in a record. `Matcher` looks for the pair of places,
 one in the inputs and one in the outputs, whose contents agree best. Everything else in the records, such as timestamps
 and random ids, is ignored. If no pair agrees, the records are only counted.
 """
@@ -100,12 +100,7 @@ class Matching:
     method: str
     matches: list[Match]
     only_counted: bool = False
-    """True if no identifier was found. `missing` then has the right length but arbitrary records."""
-
-    @property
-    def missing(self) -> list[TopicRecord]:
-        """The inputs without an output. If several inputs share an identifier, the last ones count as missing."""
-        return sorted(record for inputs, outputs in self.matches for record in inputs[len(outputs) :])
+    """True if no identifier was found. All records are then in one match."""
 
     def add(self, other: Matching) -> None:
         """Add the outputs of another topic, such as dead letters, preferably to the inputs that lack an output.
@@ -127,20 +122,14 @@ class UnknownFieldError(ValueError):
     """Raised if the JSON field that the user named links no output record to an input record."""
 
 
-def match(inputs: Sequence[TopicRecord], outputs: Sequence[TopicRecord], id_field: str | None = None) -> Matching:
-    """Match outputs to inputs. Pass all inputs, also those that the service has not reached yet.
-
-    `id_field` names a JSON field, such as `order_id` or `order.id`, that holds the identifier in the inputs, in the
-    outputs or in both. Raises `UnknownFieldError` if there are records on both sides and that field matches none.
-    """
-    return Matcher(id_field).match(inputs, outputs)
-
-
 class Matcher:
     """Matches the records of an input and an output topic repeatedly as the topics grow.
 
     Finding the identifier is the expensive step, so the choice is kept once enough outputs support it. After that, only
     the identifiers of new records are parsed.
+
+    `id_field` names a JSON field, such as `order_id` or `order.id`, that holds the identifier in the inputs, in the
+    outputs or in both.
     """
 
     def __init__(self, id_field: str | None = None) -> None:
@@ -151,7 +140,10 @@ class Matcher:
         self._values = cache(_values)
 
     def match(self, inputs: Sequence[TopicRecord], outputs: Sequence[TopicRecord]) -> Matching:
-        """Match output records to input records. Raises `UnknownFieldError` if the id field links none."""
+        """Match outputs to inputs. Pass all inputs, also those that the service has not reached yet.
+
+        Raises `UnknownFieldError` if there are records on both sides and the id field links none.
+        """
         if not inputs or not outputs:
             return Matching("by nothing: there are no records to compare", [Match([record], []) for record in inputs])
         if not self._is_settled:

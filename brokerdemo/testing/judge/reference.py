@@ -25,7 +25,7 @@ from brokerdemo.testing.judge.content import (
     result_fields,
     stable_fields,
 )
-from brokerdemo.testing.judge.matching import Matcher, TopicRecord, match
+from brokerdemo.testing.judge.matching import Matcher, TopicRecord
 from brokerdemo.testing.judge.totals import Totals
 
 type Records = Sequence[TopicRecord]
@@ -609,7 +609,7 @@ class Reference:
         the surplus records of that other topic. Return those of them that replace a missing record.
         """
         # The missing records are named by their inputs if those are known, and otherwise by a clean run's records.
-        matching = match(self.inputs if difference.outputs else self._clean, records)
+        matching = Matcher().match(self.inputs if difference.outputs else self._clean, records)
         if matching.only_counted:
             if len(records) < len(difference.missing):
                 return []  # whichever records these replace, some are lost

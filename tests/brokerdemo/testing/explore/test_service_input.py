@@ -11,7 +11,8 @@ import pytest
 from brokerdemo.cli.explore_options import Options, new_exploration
 from brokerdemo.common.errors import ClusterError
 from brokerdemo.testing.explore.reports import report
-from brokerdemo.testing.judge.matching import TopicRecord, match
+from brokerdemo.testing.judge.matching import TopicRecord
+from tests.brokerdemo.testing.judge.matches import match, unanswered
 
 SERVICE = {"command": "./shop", "reads": ["orders"], "writes": ["invoices"]}
 
@@ -25,7 +26,7 @@ def missing(subject, outputs):
     records = [TopicRecord("invoices", 0, offset, *output) for offset, output in enumerate(outputs)]
     matching = match(subject.plan.inputs, list(map(subject.comparable, records)))
     assert not matching.only_counted
-    return [record.offset for record in matching.missing]
+    return [record.offset for record in unanswered(matching)]
 
 
 @pytest.mark.parametrize("feed", ["", "20/s"])

@@ -104,7 +104,7 @@ def check(seed):
         assert findings.at_risk == [] or (is_counted and Kind.PENDING in truth.values()), story
     if is_counted:
         return truth
-    judged = {order_of(record): fate.kind for record, fate in findings.fates.items()}
+    judged = {order_of(fate.trace.record): fate.kind for fate in findings.having(*Kind)}
     for order, kind in truth.items():
         allowed = {kind}
         if kind is Kind.OMITTED and run.would_read(order):

@@ -10,6 +10,7 @@ from brokerdemo.testing.certify.check import gets_outputs
 from brokerdemo.testing.harness.programs.user_commands import decoder, encoded
 from brokerdemo.testing.judge.identifiers import Identifiers, IdPlaces
 from brokerdemo.testing.judge.matching import TopicRecord
+from tests.brokerdemo.testing.judge.matches import unanswered
 
 NUMBERS = range(100_001, 101_001)
 
@@ -42,7 +43,7 @@ def test_the_number_is_found_in_binary_values_beside_random_bytes(encode):
     values = (random.randbytes(random.randrange(30, 40)) + encode(number) for number in NUMBERS if number != 100_500)
     matching = identifiers().matcher().match(orders, records("invoices", values))
     assert matching.method == "by the input's id in the value"
-    assert matching.missing == [orders[499]]
+    assert unanswered(matching) == [orders[499]]
     assert {len(match.outputs) for match in matching.matches} == {0, 1}
 
 
@@ -61,7 +62,7 @@ def test_the_ids_of_a_sample_file_are_found_in_binary_values(encode):
     orders = records("orders", (b'{"id": "%s", "item": "book"}' % name for name in names))
     invoices = records("invoices", (encode(name) + random.randbytes(8) + b"\0" for name in names[:40] + names[41:]))
     matcher = identifiers(samples=[order.value for order in orders]).matcher()
-    assert matcher.match(orders, invoices).missing == [orders[40]]
+    assert unanswered(matcher.match(orders, invoices)) == [orders[40]]
 
 
 def test_binary_values_without_the_number_are_only_counted():
@@ -78,7 +79,7 @@ def test_a_function_gives_the_ids_and_exempts_inputs():
         return None if record.value == b"ping" else int(record.value)
 
     orders = records("orders", [b"1", b"ping", b"2", b"3"])
-    assert identifiers(id_of=id_of).matcher().match(orders, records("invoices", [b"1 3"])).missing == [orders[2]]
+    assert unanswered(identifiers(id_of=id_of).matcher().match(orders, records("invoices", [b"1 3"]))) == [orders[2]]
 
 
 def test_a_function_that_fails_is_named_with_its_record():
@@ -141,7 +142,7 @@ def test_the_id_of_a_schema_is_not_taken_for_that_of_an_input():
     payloads = [names[number % 3] + varint(2 * number) for number in NUMBERS[:300]]
     orders = records("orders", [framed(100_041, payload) for payload in payloads])
     invoices = records("invoices", [framed(100_042, payload + b"\2") for payload in payloads])
-    assert identifiers().matcher().match(orders, invoices[1:]).missing == orders[:1]
+    assert unanswered(identifiers().matcher().match(orders, invoices[1:])) == orders[:1]
 
 
 def test_a_field_is_read_from_json_behind_a_frame():

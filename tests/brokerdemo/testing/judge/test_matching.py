@@ -7,7 +7,8 @@ import uuid
 import pytest
 
 from brokerdemo.kafka.record_batch import Record
-from brokerdemo.testing.judge.matching import Matcher, TopicRecord, UnknownFieldError, match
+from brokerdemo.testing.judge.matching import Matcher, TopicRecord, UnknownFieldError
+from tests.brokerdemo.testing.judge.matches import match, unanswered
 
 LOST, TWICE = [7, 8, 40], [3, 20, 21, 22]
 PROCESSED = sorted(n for n in [*range(60), *TWICE] if n not in LOST)
@@ -57,7 +58,7 @@ def noise():
 def test_lost_and_repeated_inputs_are_named(order, invoice, method):
     random.seed(1)
     matching = match(topic("orders", map(order, range(60))), topic("invoices", map(invoice, PROCESSED)))
-    assert [record.offset for record in matching.missing] == LOST
+    assert [record.offset for record in unanswered(matching)] == LOST
     assert sorted(inputs[0].offset for inputs, outputs in matching.matches if len(outputs) > len(inputs)) == TWICE
     assert method in matching.method
     assert matching.only_counted is False
@@ -67,7 +68,7 @@ def test_lost_and_repeated_inputs_are_named(order, invoice, method):
 def test_a_counter_is_not_mistaken_for_the_identifier():
     orders = topic("orders", ({"id": n} for n in range(60)))
     invoices = topic("invoices", ({"id": number, "order_id": n} for number, n in enumerate(PROCESSED)))
-    assert [record.offset for record in match(orders, invoices).missing] == LOST
+    assert [record.offset for record in unanswered(match(orders, invoices))] == LOST
 
 
 @pytest.mark.parametrize(
@@ -76,13 +77,13 @@ def test_a_counter_is_not_mistaken_for_the_identifier():
 def test_a_counter_loses_to_the_identifier_whose_records_have_other_words_in_common(note):
     orders = topic("orders", ({"id": n, "by": note(n)} for n in range(60)))
     invoices = topic("invoices", ({"no": index, "for": n, "to": f"x {note(n)}"} for index, n in enumerate(PROCESSED)))
-    assert [record.offset for record in match(orders, invoices).missing] == LOST
+    assert [record.offset for record in unanswered(match(orders, invoices))] == LOST
 
 
 def test_the_user_names_the_field():
     orders = topic("orders", ({"id": n} for n in range(60)))
     invoices = topic("invoices", ({"id": number, "ref": {"to": n}} for number, n in enumerate(PROCESSED)))
-    assert [record.offset for record in match(orders, invoices, "ref.to").missing] == LOST
+    assert [record.offset for record in unanswered(match(orders, invoices, "ref.to"))] == LOST
     with pytest.raises(UnknownFieldError, match=r"no JSON field 'reff' .* orders and invoices"):
         match(orders[:1], invoices[:1], "reff")
 
@@ -91,20 +92,20 @@ def test_one_output_may_cover_several_inputs():
     matching = match(
         topic("orders", map(str, range(6))), topic("invoices", [{"orders": [0, 1, 2]}, {"orders": [4, 5]}])
     )
-    assert [str(record) for record in matching.missing] == ["orders/0 offset 3"]
+    assert [str(record) for record in unanswered(matching)] == ["orders/0 offset 3"]
     assert matching.method.endswith(" and the JSON field 'orders' of the output")
 
 
 def test_repeated_keys_are_counted_for_each_key():
     matching = match(topic("orders", [(key, "x") for key in "abab"]), topic("invoices", [(key, "y") for key in "aaab"]))
-    assert [str(record) for record in matching.missing] == ["orders/0 offset 3 key 'b'"]
+    assert [str(record) for record in unanswered(matching)] == ["orders/0 offset 3 key 'b'"]
 
 
 def test_unrelated_outputs_are_counted_and_the_method_says_so():
     random.seed(1)
     matching = match(topic("orders", map(str, range(60))), topic("invoices", (noise() for _ in range(58))))
     assert matching.only_counted is True
-    assert len(matching.missing) == 2
+    assert len(unanswered(matching)) == 2
     assert "counting" in matching.method
 
 
@@ -113,12 +114,12 @@ def test_the_digits_within_a_random_id_identify_nothing_but_the_whole_id_does(fo
     ids = [form.format(int(f"a{number}", 16)) for number in range(60)]
     assert match(topic("orders", map(str, range(60))), topic("invoices", ids)).only_counted
     matching = match(topic("orders", ids), topic("invoices", (f"INV-{ids[number]}" for number in PROCESSED)))
-    assert [record.offset for record in matching.missing] == LOST
+    assert [record.offset for record in unanswered(matching)] == LOST
 
 
 def test_without_outputs_every_input_is_missing():
     orders = topic("orders", "abc")
-    assert match(orders, []).missing == orders
+    assert unanswered(match(orders, [])) == orders
     assert match(orders, [], "id").method[:10] == "by nothing"
 
 
@@ -198,7 +199,7 @@ def test_a_field_is_no_identifier_if_another_one_names_more_than_twice_as_many_i
 def test_an_input_without_the_identifier_gets_the_outputs_that_match_no_other():
     orders = topic("orders", [{"id": 1}, {"id": 2}, {"ping": True}])
     matching = match(orders, topic("invoices", [{"id": 1}, {"id": 2}, "pong"]))
-    assert matching.missing == []
+    assert unanswered(matching) == []
     assert len(matching.matches) == 3
 
 
