@@ -113,7 +113,8 @@ class _Certification:
             driver = CountingDriver(deployment) if self._options.is_counted else RequestDriver(deployment)
             if self._options.feed_per_s:
                 nursery.start_soon(deployment.feed)
-            await Run(deployment, driver).run(self._add)
+            async with cluster._until_aborted():
+                await Run(deployment, driver).run(self._add)
             undecided = None
             if isinstance(driver, CountingDriver) and not all(outcome.is_final for outcome in self.outcomes):
                 undecided = deployment, driver, replace(await driver.observe(time.monotonic_ns()), is_finished=True)

@@ -85,7 +85,7 @@ class CountingDriver:
             lines=len(spec.feed.templates),
             first_number=FIRST_NUMBER,
             index_of=self._deployment.index_of,
-            gives_reason_to_filter=options.is_filter or not options.has_bare_numbers,
+            gives_reason_to_filter=options.service.filters or not options.has_bare_numbers,
         )
         expectations = spec.expectations or [Expectation(choice, DELIVERED) for choice in spec.writes]
         identifiers, has_our_inputs = self._deployment.identifiers, not spec.deliver

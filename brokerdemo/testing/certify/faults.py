@@ -4,9 +4,10 @@ A fault of the brokers is a context manager: it is in effect inside the block an
 entered once the cluster serves clients again, so a program that does not resume its work from then on is at fault.
 """
 
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, nullcontext
 from dataclasses import dataclass
+from functools import partial
 from typing import NamedTuple
 
 import trio
@@ -65,6 +66,9 @@ class Used:
         return f"leader:{self.partition}"
 
 
+type Inject = Callable[[Cluster, Used], AbstractAsyncContextManager[None]]
+
+
 class Need(NamedTuple):
     """Something that a program must use for a fault to apply to it."""
 
@@ -77,7 +81,7 @@ class Fault:
     """What one fault does, and where it applies."""
 
     title: str
-    inject: Callable[[Cluster, Used], AbstractAsyncContextManager[None]] | None = None
+    inject: Inject | None = None
     """Injects it into the brokers. None for a fault of the program, whose process `Run` owns."""
     need: Need | None = None
     cluster_needs: tuple[str, ...] = ()
@@ -96,31 +100,29 @@ class Fault:
         return self.inject is not None
 
 
-@asynccontextmanager
-async def _dead(cluster: Cluster, kill: InjectedFault) -> AsyncIterator[None]:
-    """Enter the block when the cluster has recovered from a kill, and restart the killed broker after the block."""
-    await cluster.recovered(kill, within=WITHIN)
-    yield
-    await cluster.restart(kill.target, within=WITHIN)
+def _while_dead(kill_broker: Callable[[Cluster, Used], Awaitable[InjectedFault]]) -> Inject:
+    """Turn a kill into a block that is entered when the cluster has recovered. The broker is restarted after it."""
 
-
-@asynccontextmanager
-async def kill_leader(cluster: Cluster, used: Used) -> AsyncIterator[None]:
-    kill = await cluster.kill(used.leader)
-    async with _dead(cluster, kill):
+    @asynccontextmanager
+    async def inject(cluster: Cluster, used: Used) -> AsyncIterator[None]:
+        kill = await kill_broker(cluster, used)
+        await cluster.recovered(kill, within=WITHIN)
         yield
+        await cluster.restart(kill.target, within=WITHIN)
+
+    return inject
 
 
-@asynccontextmanager
-async def kill_leader_ahead(cluster: Cluster, used: Used) -> AsyncIterator[None]:
+async def kill_leader(cluster: Cluster, used: Used) -> InjectedFault:
+    return await cluster.kill(used.leader)
+
+
+async def kill_leader_ahead(cluster: Cluster, used: Used) -> InjectedFault:
     if (batch := used.weakest_write) is None:
-        kill = await cluster.kill(used.leader)  # a consumer never sees such records
-    else:
-        write = cluster.on("Produce", topic=batch.partition.topic, client=batch.client_id or "")
-        async with write.kill_leader_ahead() as armed:
-            kill = await cluster.struck(armed, within=LONGER)
-    async with _dead(cluster, kill):
-        yield
+        return await cluster.kill(used.leader)  # a consumer never sees such records
+    write = cluster.on("Produce", topic=batch.partition.topic, client=batch.client_id or "")
+    async with write.kill_leader_ahead() as armed:
+        return await cluster.struck(armed, within=LONGER)
 
 
 @asynccontextmanager
@@ -155,39 +157,27 @@ async def rolling_restart(cluster: Cluster, used: Used) -> AsyncIterator[None]:
     yield
 
 
-@asynccontextmanager
-async def kill_coordinator(cluster: Cluster, used: Used) -> AsyncIterator[None]:
-    kill = await cluster.kill(used.coordinator)
-    async with _dead(cluster, kill):
-        yield
+async def kill_coordinator(cluster: Cluster, used: Used) -> InjectedFault:
+    return await cluster.kill(used.coordinator)
 
 
-@asynccontextmanager
-async def output_outage(cluster: Cluster, used: Used) -> AsyncIterator[None]:
+async def output_outage(cluster: Cluster, used: Used) -> InjectedFault:
     if used.between_inputs:
         async with used.between_inputs():
-            kill = await _kill_for_outage(cluster, used.leader)
-    else:  # the broker dies with a batch in hand, because no request would show a record that expires in a queue
-        write = cluster.on("Produce", topic=used.partition.topic)
-        async with write.kill_broker(after=False, outage=f"{OUTAGE_MS}ms") as armed:
-            kill = await cluster.struck(armed, within=LONGER)
-    async with _dead(cluster, kill):
-        yield
+            return await _kill_for_outage(cluster, used.leader)
+    # The broker dies with a batch in hand, because no request would show a record that expires in a queue.
+    write = cluster.on("Produce", topic=used.partition.topic)
+    async with write.kill_broker(after=False, outage=f"{OUTAGE_MS}ms") as armed:
+        return await cluster.struck(armed, within=LONGER)
 
 
-@asynccontextmanager
-async def input_outage(cluster: Cluster, used: Used) -> AsyncIterator[None]:
+async def input_outage(cluster: Cluster, used: Used) -> InjectedFault:
     assert used.last_read is not None
-    kill = await _kill_for_outage(cluster, f"leader:{used.last_read}")
-    async with _dead(cluster, kill):
-        yield
+    return await _kill_for_outage(cluster, f"leader:{used.last_read}")
 
 
-@asynccontextmanager
-async def coordinator_outage(cluster: Cluster, used: Used) -> AsyncIterator[None]:
-    kill = await _kill_for_outage(cluster, used.any_coordinator)
-    async with _dead(cluster, kill):
-        yield
+async def coordinator_outage(cluster: Cluster, used: Used) -> InjectedFault:
+    return await _kill_for_outage(cluster, used.any_coordinator)
 
 
 async def _kill_for_outage(cluster: Cluster, target: int | str) -> InjectedFault:
@@ -196,18 +186,16 @@ async def _kill_for_outage(cluster: Cluster, target: int | str) -> InjectedFault
     return kill
 
 
+_kill_fault = partial(Fault, cluster_needs=("kill",), healed_after_s=10)
+_outage_fault = partial(_kill_fault, is_outage=True)
 KILL_PROGRAM, SECOND_INSTANCE, STOP_PROGRAM = "kill_program", "second_instance", "stop_program"
 FAULTS: Mapping[str, Fault] = {
-    "kill_leader": Fault(
-        "Kill the leader of a partition (kill -9).",
-        kill_leader,
-        aims_at_leader=True,
-        cluster_needs=("kill",),
-        healed_after_s=10,
+    "kill_leader": _kill_fault(
+        "Kill the leader of a partition (kill -9).", _while_dead(kill_leader), aims_at_leader=True
     ),
     "kill_leader_ahead": Fault(
         "Kill a leader that has records which its followers have not fetched yet.",
-        kill_leader_ahead,
+        _while_dead(kill_leader_ahead),
         aims_at_leader=True,
         cluster_needs=("requests",),
         healed_after_s=10,
@@ -239,38 +227,27 @@ FAULTS: Mapping[str, Fault] = {
         rolling_restart,
         cluster_needs=("restart",),
     ),
-    "kill_coordinator": Fault(
+    "kill_coordinator": _kill_fault(
         "Kill the coordinator of the program's consumer group.",
-        kill_coordinator,
+        _while_dead(kill_coordinator),
         need=Need(lambda used: used.coordinator >= 0, "it has no consumer group"),
-        cluster_needs=("kill",),
-        healed_after_s=10,
     ),
-    "output_outage": Fault(
+    "output_outage": _outage_fault(
         "Kill the leader of an output, and replace it only after 10 s, as Apache Kafka does.",
-        output_outage,
+        _while_dead(output_outage),
         aims_at_leader=True,
         need=Need(lambda used: used.is_output, "it writes no record"),
-        cluster_needs=("kill",),
-        healed_after_s=10,
-        is_outage=True,
         separates_output_leader=True,
     ),
-    "input_outage": Fault(
+    "input_outage": _outage_fault(
         "Kill the leader of an input, and replace it only after 10 s.",
-        input_outage,
+        _while_dead(input_outage),
         need=Need(lambda used: used.last_read is not None, "it reads no record"),
-        cluster_needs=("kill",),
-        healed_after_s=10,
-        is_outage=True,
     ),
-    "coordinator_outage": Fault(
+    "coordinator_outage": _outage_fault(
         "Kill the coordinator of the program's group, or else of its transactions, and replace it only after 10 s.",
-        coordinator_outage,
+        _while_dead(coordinator_outage),
         need=Need(lambda used: used.any_coordinator >= 0, "it has neither a consumer group nor transactions"),
-        cluster_needs=("kill",),
-        healed_after_s=10,
-        is_outage=True,
     ),
     KILL_PROGRAM: Fault("Kill the program (kill -9), and start it again."),
     SECOND_INSTANCE: Fault(

@@ -1,6 +1,6 @@
 """The options of a certification: a service, its faults, their timing, and how it is judged."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from enum import Enum, auto
 
@@ -74,7 +74,7 @@ class CertifyOptions:
         if self.is_counted and self.is_script:
             what = "a script may end before its input does, so its outputs cannot be counted"
             raise _usage(what, "leave out --script")
-        if self.is_filter and not self.is_counted:
+        if service.filters and not self.is_counted:
             raise _usage("a filter needs an input of ours and an output", service.example)
         if service.once and self.judging is Judging.CHECK:
             what = f"{service.written('--once', 'once=True')} needs the topic in which to look for duplicates"
@@ -100,14 +100,6 @@ class CertifyOptions:
         if needs_failover and has_one_broker:
             return "it needs a second broker to fail over to"
         return ""
-
-    @property
-    def check(self) -> str | Callable[..., object]:
-        return self.service.check
-
-    @property
-    def is_filter(self) -> bool:
-        return self.service.filters
 
     @property
     def is_counted(self) -> bool:

@@ -83,7 +83,7 @@ class Report:
     def _verdict_and_doubt(self) -> tuple[Verdict, str]:
         options = self.options
         verdict, doubt = verdict_on(self.outcomes, needs_each=options.are_faults_chosen)
-        if verdict is Verdict.PASSED and options.judging is Judging.CHECK and not options.check:
+        if verdict is Verdict.PASSED and options.judging is Judging.CHECK and not options.service.check:
             either = options.service.written("--writes or --check", "writes= or check=")
             return Verdict.NOT_JUDGED, f"what it did with {options.counted_topic} cannot be seen without {either}"
         return verdict, doubt
@@ -114,7 +114,7 @@ class Report:
         else:
             expected = (f"an output in {rule.outputs} for each record of {rule.inputs}" for rule in options.expect)
             judged_by = ["its requests", *expected]
-        if options.check:
+        if options.service.check:
             judged_by.append("the check")
         elif options.judging is Judging.CHECK:
             judged_by.append("which cannot pass it without a check")
@@ -266,7 +266,7 @@ class Report:
             yield f"the records of {listed(unnumbered)}, which were not counted"
 
     def _not_in_requests(self) -> Iterator[str]:
-        if self.options.check:
+        if self.options.service.check:
             return
         if self.options.expect:
             yield "the contents of its outputs, which are compared only with --reads and --writes"

@@ -52,10 +52,6 @@ class Run:
 
     async def run(self, notify: Callable[[Outcome], None]) -> None:
         """Report the outcome of each fault and then of `--check`. A program that fails to start ends the series."""
-        async with self._cluster._until_aborted():
-            await self._try_all(notify)
-
-    async def _try_all(self, notify: Callable[[Outcome], None]) -> None:
         tried = []
         for index, name in enumerate(self._options.faults):
             self._deployment.is_in_last_fault = index == len(self._options.faults) - 1
@@ -66,9 +62,9 @@ class Run:
             if not is_started:
                 return
             tried.append(outcome)
-        if self._options.check or not all(outcome.is_final for outcome in tried):
+        if self._options.service.check or not all(outcome.is_final for outcome in tried):
             await self._finish_input()
-        if self._options.check:
+        if self._options.service.check:
             self._progress.activity = "running the check"
             failure = await failure_of_check(self._deployment)
             conduct = Conduct(last_output=self._program.excerpt(since=0))
