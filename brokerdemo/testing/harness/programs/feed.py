@@ -3,7 +3,6 @@
 import os
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from itertools import count
 from pathlib import Path
 
 import trio
@@ -95,28 +94,16 @@ class Feed:
             ends[partition] += 1
         return records
 
-    async def write(
-        self,
-        bootstrap: Iterable[Address],
-        topic: str,
-        *,
-        records: int | None = None,
-        per_s: float | None = None,
-        first: int = 0,
-    ) -> None:
-        """Write `records` records to a topic, or keep writing until cancelled if `records` is None.
+    async def write(self, bootstrap: Iterable[Address], topic: str, *, records: int, first: int = 0) -> None:
+        """Write `records` records to a topic. `first` is the index of the first one.
 
-        Each record is written exactly once, even across faults, at no more than `per_s` records per second. `first` is
-        the index of the first record. Records without a key are spread round-robin over the partitions. Raises
-        ClusterError (usage) if the brokers reject a record.
+        Each record is written exactly once, even across faults. Records without a key are spread round-robin over the
+        partitions. Raises ClusterError (usage) if the brokers reject a record.
         """
         async with connected(bootstrap) as (connections, nursery):
             writer = await open_writer(connections, nursery, topic)
-            start_s = trio.current_time()
-            for index in count() if records is None else range(records):
-                if per_s and start_s + index / per_s > trio.current_time():
-                    await trio.sleep_until(start_s + index / per_s)
-                writer.add(first + index, self.stamped(first + index))
+            for index in range(first, first + records):
+                writer.add(index, self.stamped(index))
                 await trio.lowlevel.checkpoint()
             await writer.flush()
 
