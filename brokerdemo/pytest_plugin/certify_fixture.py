@@ -4,7 +4,7 @@ import inspect
 import os
 import shlex
 import shutil
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import replace
 from pathlib import Path
@@ -32,7 +32,7 @@ from brokerdemo.testing.harness.programs.feed import Feed
 from brokerdemo.testing.harness.programs.program import client_access
 from brokerdemo.testing.harness.programs.run_variables import PORT_VARIABLE, RunVariables
 from brokerdemo.testing.harness.programs.service_options import DrivenOptions, refuse_unknown
-from brokerdemo.testing.harness.programs.service_spec import ServiceSpec
+from brokerdemo.testing.harness.programs.service_spec import ServiceSpec, as_tuple
 from brokerdemo.testing.judge.verdict import Verdict
 
 _DEFAULTS = {"n": 3, "like_kafka": True, "topics": {}}
@@ -103,7 +103,7 @@ class Certify:
                 )
             feeds = [
                 self._feed(of_topic, described.get("key_delimiter", ""), dict(headers or {}))
-                for of_topic in _records_by_topic(records, _tuple(described.get("reads", "")))
+                for of_topic in _records_by_topic(records, as_tuple(described.get("reads", "")))
             ]
             cluster = options_of(shape)
             service = ServiceSpec.parse(
@@ -114,7 +114,7 @@ class Certify:
                 service,
                 ClusterSpec(cluster, external_options(self._item.config, "brokers")),
                 brokers=cluster.brokers,
-                faults=_tuple(faults),
+                faults=as_tuple(faults),
                 feed_per_s=parse_load(str(rate or 0)),
                 within_ms=None if within is None else parse_ms(str(within)),
             )
@@ -131,7 +131,7 @@ class Certify:
         elif isinstance(records, str) and os.path.exists(records):
             raise ValueError(f"records={records!r} would feed that very text; for the file, pass a pathlib.Path")
         else:
-            feed = Feed.of(_tuple(records), key_delimiter)
+            feed = Feed.of(as_tuple(records), key_delimiter)
         return replace(feed, headers=tuple((name, os.fsencode(text)) for name, text in headers.items()))
 
     def _run(self, report: Report, shape: Mapping[str, Any]) -> Certified:
@@ -200,7 +200,3 @@ def _table(report: Report) -> list[str]:
 def _headed_by_verdict(report: Report) -> list[str]:
     """Return the report with its verdict first, which is the line that pytest repeats in its summary."""
     return [report.verdict_text(), *_table(report), *report.remarks()]
-
-
-def _tuple(texts: str | Iterable[str]) -> tuple[str, ...]:
-    return (texts,) if isinstance(texts, str) else tuple(texts)

@@ -27,6 +27,7 @@ from brokerdemo.testing.explore.verdicts.outcomes import Outcome, Results, split
 from brokerdemo.testing.harness.clients.watch import NotPassed
 from brokerdemo.testing.harness.fixtures.synchronous_cluster import Brokers
 from brokerdemo.testing.harness.programs.run_variables import refuse_fixed_name
+from brokerdemo.testing.harness.programs.service_spec import as_tuple
 from brokerdemo.testing.judge.history import ProgramHistory
 from brokerdemo.testing.judge.known_bugs import known_bug
 from brokerdemo.testing.judge.result import Result, opening_line
@@ -116,7 +117,7 @@ def _explore(item: pytest.Item, marker: pytest.Mark | None) -> list[pytest.TestR
         options, points = _options(item, marker)
     except (TypeError, ValueError, ClusterError) as error:
         mistake = f"@pytest.mark.explore: {error}"
-    accepted, patterns = split_accepted(_texts(options.accept))
+    accepted, patterns = split_accepted(as_tuple(options.accept))
     clean = _run(item, None, options)
     item.stash[_CRASHES_BY_ITSELF] = bool(clean.crashes)
     has_all_phases = len(clean.reports) >= 3  # setup, call and teardown
@@ -163,11 +164,11 @@ def _explore(item: pytest.Item, marker: pytest.Mark | None) -> list[pytest.TestR
 def _options(item: pytest.Item, marker: pytest.Mark | None) -> tuple[Options, list[Point]]:
     """Return the arguments of the marker, and the points that are named. Raises an error for a wrong one."""
     options = Options.parse(*marker.args, **marker.kwargs) if marker else Options()
-    split_accepted(_texts(options.accept))
+    split_accepted(as_tuple(options.accept))
     refuse_fixed_name()
     if options.destination:
         parse_destination(options.destination)
-    texts = item.config.getoption("--brokers-explore-at") or _texts(options.at)
+    texts = item.config.getoption("--brokers-explore-at") or as_tuple(options.at)
     return options, [(DestinationPoint if text.startswith(DESTINATION) else Point).parse(text) for text in texts]
 
 
@@ -311,7 +312,3 @@ def _collecting_reports(item: pytest.Item, run: Run) -> Iterator[None]:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(item.session, "gethookproxy", Hooks)
         yield
-
-
-def _texts(given: Iterable[str] | str) -> tuple[str, ...]:
-    return (given,) if isinstance(given, str) else tuple(given)

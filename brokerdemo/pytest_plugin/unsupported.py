@@ -1,5 +1,7 @@
 """Takes the place of the fixtures where the plugin cannot work, so that only the tests that use them fail."""
 
+from typing import Literal
+
 import pytest
 
 from brokerdemo.pytest_plugin.plugin import UNSUPPORTED
@@ -9,26 +11,13 @@ def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "explore: not available here")
 
 
-@pytest.fixture(scope="session")
-def session_brokers() -> None:
-    pytest.fail(UNSUPPORTED, pytrace=False)
+def _failing_fixture(scope: Literal["function", "session"]) -> object:
+    @pytest.fixture(scope=scope)
+    def fail() -> None:
+        pytest.fail(UNSUPPORTED, pytrace=False)
+
+    return fail
 
 
-@pytest.fixture
-def brokers() -> None:
-    pytest.fail(UNSUPPORTED, pytrace=False)
-
-
-@pytest.fixture
-def certify() -> None:
-    pytest.fail(UNSUPPORTED, pytrace=False)
-
-
-@pytest.fixture
-def zookeeper() -> None:
-    pytest.fail(UNSUPPORTED, pytrace=False)
-
-
-@pytest.fixture(scope="session")
-def session_zookeeper() -> None:
-    pytest.fail(UNSUPPORTED, pytrace=False)
+brokers = certify = zookeeper = _failing_fixture("function")
+session_brokers = session_zookeeper = _failing_fixture("session")

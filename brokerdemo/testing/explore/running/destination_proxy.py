@@ -13,6 +13,7 @@ from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.listeners import LOOPBACK
 from brokerdemo.kafka.client.connection import Address
 from brokerdemo.testing.explore.planning.destination import DestinationObservations, Request
+from brokerdemo.testing.harness.control.fresh_cluster import ip_addresses_of
 from brokerdemo.testing.harness.programs.run_variables import free_port
 from coordination.connect_string import host_and_port
 
@@ -21,6 +22,8 @@ CONNECT_WITHIN_S = 10
 IPV6_LOOPBACK = "::1"
 _LOOPBACK_OF = {"localhost": LOOPBACK, "0.0.0.0": LOOPBACK, "::": IPV6_LOOPBACK}
 _CLOSED = (trio.BrokenResourceError, trio.ClosedResourceError)
+_resolve = cache(ip_addresses_of)
+"""The addresses are cached because a lookup blocks all runs."""
 
 
 @dataclass(slots=True, eq=False)
@@ -30,15 +33,6 @@ class _Connection:
     scope: trio.CancelScope
     request: Request | None = None
     """The request that awaits its reply."""
-
-
-@cache
-def _resolve(host: str) -> set[object]:
-    """Return the IP addresses of a host name, or none. They are cached because a lookup blocks all runs."""
-    try:
-        return {address[0] for *_, address in socket.getaddrinfo(host, 0)}
-    except OSError, UnicodeError:
-        return set()
 
 
 class DestinationProxy:

@@ -43,7 +43,7 @@ def _check_addresses(options: UpOptions) -> None:
     if not host:
         return
     why = "brokers reach each other at the address that they advertise to clients"
-    listening, advertised = _resolve(options.plaintext_host), _resolve(host)
+    listening, advertised = ip_addresses_of(options.plaintext_host), ip_addresses_of(host)
     if not advertised:
         do = f"advertise an IP address of this machine, or give containers a listener of their own: DOCKER://{host}"
         raise ClusterError(Code.USAGE, f"{host!r} cannot be resolved on this machine", why, do)
@@ -52,7 +52,8 @@ def _check_addresses(options: UpOptions) -> None:
         raise ClusterError(Code.USAGE, what, why, f"set the host to {host} or 0.0.0.0")
 
 
-def _resolve(host: str) -> set[object]:
+def ip_addresses_of(host: str) -> set[object]:
+    """Return the IP addresses of a host name, or none."""
     try:
         return {address[0] for *_, address in socket.getaddrinfo(host, 0)}
     except OSError, UnicodeError:

@@ -167,8 +167,12 @@ class ServiceSpec:
         return Identifiers(fed_numbers, self.id_field, self.id_of, decode, samples)
 
 
+def as_tuple(texts: Texts) -> tuple[str, ...]:
+    return (texts,) if isinstance(texts, str) else tuple(texts)
+
+
 def _listed(texts: Texts) -> list[str]:
-    return [text for text in ([texts] if isinstance(texts, str) else texts) if text]
+    return list(filter(None, as_tuple(texts)))
 
 
 def _id_function(id_of: Texts | IdOf, option: str) -> IdOf | None:
