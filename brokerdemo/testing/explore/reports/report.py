@@ -275,9 +275,7 @@ def page(exploration: Exploration) -> str:
     sections = []
     commands = f"{exploration.subject.command}; {exploration.subject.check}"
     passwords = [user.partition(":")[2] for user in exploration.cluster.options.sasl.split(",")]
-    for outcome in sorted(
-        failed, key=lambda outcome: not exploration.is_failure(outcome)
-    ):  # undecided points come last
+    for outcome in sorted(failed, key=exploration.is_failure, reverse=True):  # undecided points come last
         heading = f"{outcome.smallest}: {outcome.run.symptoms}"
         sections.append(Section(heading, "\n".join(outcome.run.details), outcome.run.diagram))
         sections += _output_sections(exploration.directory / outcome.run.folder, commands, passwords)

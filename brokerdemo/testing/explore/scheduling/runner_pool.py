@@ -160,9 +160,7 @@ class RunnerPool:
         del self.runners[size:]
         del self.spare_clusters[size - len(self.runners) :]
         surplus = self._stack_of.keys() - {*self.spare_clusters, *(runner.cluster for runner in self.runners)}
-        stacks = [self._stack_of[cluster] for cluster in surplus]
-        for cluster in surplus:
-            del self._stack_of[cluster]
+        stacks = [self._stack_of.pop(cluster) for cluster in surplus]
         await trio.to_thread.run_sync(_close_all, stacks)
 
     async def _start_cluster(self) -> Cluster:

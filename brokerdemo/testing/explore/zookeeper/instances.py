@@ -27,12 +27,7 @@ count.
 class Instances:
     """The instances of a program in one run."""
 
-    def __init__(
-        self,
-        run: Run,
-        server: Server,
-        nursery: trio.Nursery,
-    ) -> None:
+    def __init__(self, run: Run, server: Server, nursery: trio.Nursery) -> None:
         self._run = run
         self._nursery = nursery
         self._history = run.zookeeper.history
