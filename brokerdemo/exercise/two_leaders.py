@@ -11,13 +11,15 @@ from importlib.util import find_spec
 from typing import Any, NamedTuple
 
 import trio
-lazy from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
+lazy from confluent_kafka import Producer
 
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
 from brokerdemo.cluster.state_dir import StateDir
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.suggestions import suggest
+from brokerdemo.kafka.client.client_config import parse_bootstrap
 from brokerdemo.testing.harness.control.cluster import Cluster
+from brokerdemo.testing.harness.observation.topic_reader import read_all
 from brokerdemo.testing.harness.observation.waiting import NotInTime
 from coordination.exception_groups import first_leaf
 
@@ -52,8 +54,8 @@ async def _run(cluster: Cluster, topic: str, acks: str, report: Callable[[str], 
     if find_spec("confluent_kafka") is None:
         raise ClusterError(Code.ENVIRONMENT, "this experiment needs a Kafka client", "", "pip install confluent-kafka")
     await cluster.steady(within=f"{WITHIN_S}s", leaders=False)
-    settings: dict[str, Any] = {"bootstrap.servers": cluster.bootstrap, "log_level": 0}
-    producer, prefix = Producer({**settings, "acks": acks, "linger.ms": 0}), uuid.uuid4().hex
+    producer = Producer({"bootstrap.servers": cluster.bootstrap, "log_level": 0, "acks": acks, "linger.ms": 0})
+    prefix = uuid.uuid4().hex
     acknowledged: set[bytes] = set()
     is_writing = trio.Event()
 
@@ -82,23 +84,14 @@ async def _run(cluster: Cluster, topic: str, acks: str, report: Callable[[str], 
     report(f"The link is healed. Broker {old} becomes a follower, and truncates its diverging records.")
     await cluster.steady(within=f"{WITHIN_S}s", leaders=False)
     producer.flush(WITHIN_S)
-    count = Count(len(acknowledged), len(acknowledged - _read(settings, topic)))
+    count = Count(len(acknowledged), len(acknowledged - await _read(cluster, topic)))
     figures = {"acks": acks, "acked": count.acknowledged, "lost": count.lost}
     await cluster.emit({"event": "client_checked", "fault": fault.id, **figures})  # for the dashboard
     return count
 
 
-def _read(settings: dict[str, Any], topic: str) -> set[bytes | None]:
-    """Return the values of all records in partition 0."""
-    consumer = Consumer({**settings, "group.id": "two-leaders", "enable.partition.eof": True})
-    consumer.assign([TopicPartition(topic, 0, 0)])
-    values: set[bytes | None] = set()
-    try:
-        while (record := consumer.poll(WITHIN_S)) is not None:
-            if (error := record.error()) is None:
-                values.add(record.value())
-            elif error.code() == KafkaError._PARTITION_EOF:
-                return values
-    finally:
-        consumer.close()
-    raise ClusterError(Code.TIMED_OUT, f"{topic}/0 could not be read to its end", "", suggest("status"))
+async def _read(cluster: Cluster, topic: str) -> set[bytes | None]:
+    """Return the values of all records in a topic."""
+    with trio.move_on_after(WITHIN_S):
+        return {record.value for _, record in await read_all(parse_bootstrap(cluster.bootstrap), topic)}
+    raise ClusterError(Code.TIMED_OUT, f"{topic} could not be read to its end", "", suggest("status"))
