@@ -82,6 +82,7 @@ def _by_name[V](of_members: Sequence[Mapping[str, V]]) -> Iterator[tuple[str, li
 
 def _longest_wait(waits: Sequence[Gap]) -> Gap:
     longest = longest_with_others(waits[::-1]).copy()
+    longest["fault"] = next(wait["fault"] for wait in waits if wait["ms"] == longest["ms"])  # the one that began it
     # Samples update only the latest member's gaps, so the field `may_grow` of an earlier one's is out of date.
     longest.pop("may_grow", None)
     return {**longest, "may_grow": True} if is_final(longest) and not is_final(waits[-1]) else longest

@@ -168,3 +168,12 @@ def test_moves_that_happen_while_a_replay_is_loading_are_shown(page):
     held[0].fulfill(json=early)
     live.play_until("player.open && player.captioned.some(({ title }) => title.includes('469 ms'))")
     assert "Reassignment: broker 4 gets a replica of t/0." in page.evaluate("player.captioned.map((one) => one.title)")
+
+
+def test_a_wait_that_a_move_ends_belongs_to_the_kill_that_began_it(cli):  # noqa: F811
+    log, place = Log(brokers=5), state_dir.layout("default")
+    place.prepare()
+    kill(log, 0, 1, [2, 3], 469.0)
+    first_moves(log)
+    place.events.write_text("".join(f"{json.dumps(event)}\n" for event in log.events))
+    assert cli("timeline f1 --json").json["users"]["gaps"]["shop"]["fault"] == "f1"

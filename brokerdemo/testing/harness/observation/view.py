@@ -128,7 +128,7 @@ class Recovery:
     duplicates: int | None
     """The number of records that were stored more than once. None in the same cases as `acked_lost`."""
     raw: FaultReport = field(repr=False)
-    """The complete `brokerdemo.fault/1` object, as printed by `brokerdemo timeline --json`."""
+    """The complete `brokerdemo.fault/1` object, as printed by `brokerdemo kill --json`."""
 
     @property
     def detect_ms(self) -> Milliseconds:
