@@ -10,7 +10,7 @@ and command-line tools can import the error classes cheaply.
 lazy from coordination.client.client import Client, connect
 lazy from coordination.client.close_session import CloseOutcome, close_session
 lazy from coordination.client.connection_state import ConnectionState, StateChanges
-lazy from coordination.client.operations import Check, Create, Delete, Set, Stat
+lazy from coordination.client.operations import Check, Create, Delete, Set
 lazy from coordination.client.watches import WatchStream
 lazy from coordination.errors import (
     AuthFailedError,
@@ -36,6 +36,7 @@ lazy from coordination.errors import (
     UnimplementedError,
 )
 lazy from coordination.secret import Secret
+lazy from coordination.wire.records import Stat
 
 __all__ = [
     "AuthFailedError",

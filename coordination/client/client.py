@@ -26,7 +26,6 @@ from coordination.client.operations import (
     MultiRead,
     Operation,
     Result,
-    Stat,
     checked_bytes,
     create_flags,
     kazoo_acl,
@@ -48,6 +47,7 @@ from coordination.errors import (
 from coordination.exception_groups import leaves
 from coordination.secret import Secret
 from coordination.wire.opcodes import ANY_VERSION, CONTAINER, PERSISTENT_SEQUENTIAL
+from coordination.wire.records import Stat
 
 
 @asynccontextmanager

@@ -30,7 +30,7 @@ import trio
 from coordination import paths
 from coordination.client.client import Client
 from coordination.client.connection_state import ConnectionState
-from coordination.client.operations import Create, Operation, Set, Stat
+from coordination.client.operations import Create, Operation, Set
 from coordination.errors import (
     ConnectionLossError,
     MultiError,
@@ -41,6 +41,7 @@ from coordination.errors import (
     SessionExpiredError,
     ThrottledOpError,
 )
+from coordination.wire.records import Stat
 
 COUNTERS = "/exactly_once"
 WITHDRAWN = b"withdrawn"  # the value of a counter that was advanced without the operations

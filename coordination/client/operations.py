@@ -1,4 +1,4 @@
-"""Stat, the operations of a multi, and the request objects that are passed to kazoo's connection thread."""
+"""The operations of a multi, and the request objects that are passed to kazoo's connection thread."""
 
 # kazoo has no type annotations.
 # mypy: disable-error-code=no-untyped-call
@@ -16,39 +16,10 @@ from coordination import paths
 from coordination.errors import BadArgumentsError, MultiError, from_code
 from coordination.wire import opcodes, replies, requests
 from coordination.wire.opcodes import ANY_VERSION
+from coordination.wire.records import Stat
 
 # (permissions, scheme, id), such as (31, "world", "anyone"). The bits: 1 read, 2 write, 4 create, 8 delete, 16 admin.
 Acl = tuple[int, str, str]
-
-
-class Stat(NamedTuple):
-    """The metadata of a znode, as defined by Stat in zookeeper.jute.
-
-    Attributes:
-        czxid: The zxid of the transaction that created the znode.
-        mzxid: The zxid of the transaction that last modified its value.
-        ctime_ms: The creation time on the server's clock, in milliseconds since the Unix epoch.
-        mtime_ms: The time of the last modification of its value, in the same unit.
-        version: The number of changes to its value.
-        cversion: The number of changes to its list of children.
-        aversion: The number of changes to its ACL.
-        ephemeral_owner: The id of the owning session, or 0 if the znode is not ephemeral.
-        data_length: The length of its value in bytes.
-        num_children: The number of children.
-        pzxid: The zxid of the transaction that last created or deleted a child.
-    """
-
-    czxid: int
-    mzxid: int
-    ctime_ms: int
-    mtime_ms: int
-    version: int
-    cversion: int
-    aversion: int
-    ephemeral_owner: int
-    data_length: int
-    num_children: int
-    pzxid: int
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,10 +13,11 @@ import trio
 from kazoo.protocol.serialization import Exists, GetChildren2, GetData
 
 from coordination import paths
-from coordination.client.operations import AddWatch, RemoveWatches, Stat
+from coordination.client.operations import AddWatch, RemoveWatches
 from coordination.connect_string import ConnectString
 from coordination.errors import NoNodeError
 from coordination.wire import opcodes
+from coordination.wire.records import Stat
 
 ONCE = -1  # the mode of a one-shot watch; lower than all addWatch modes
 DATA, CHILDREN = "data", "children"  # the two kinds of one-shot watches

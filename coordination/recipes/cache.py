@@ -19,9 +19,9 @@ import trio
 from coordination import paths
 from coordination.client.client import Client
 from coordination.client.connection_state import Changes, Publisher
-from coordination.client.operations import Stat
 from coordination.errors import NoAuthError, NoNodeError
 from coordination.recipes.base import Block, all_at_once, background_task, in_each_session
+from coordination.wire.records import Stat
 
 
 class Kind(Enum):

@@ -22,9 +22,10 @@ import trio
 from coordination import paths
 from coordination.client.client import Client
 from coordination.client.exactly_once import Executed, exactly_once, uninterrupted
-from coordination.client.operations import Check, Create, Delete, Operation, Set, Stat
+from coordination.client.operations import Check, Create, Delete, Operation, Set
 from coordination.errors import BadVersionError, NodeExistsError, NoNodeError
 from coordination.recipes.base import OwnZnode, absent, children_of, values_below
+from coordination.wire.records import Stat
 
 PREFIX = "qn-"
 # The number of item values to prefetch. Other consumers may take some of those items first.

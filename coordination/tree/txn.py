@@ -14,7 +14,7 @@ ZooKeeper counterparts: TxnHeader, the records of org.apache.zookeeper.txn, and 
 from collections.abc import Callable
 from dataclasses import dataclass
 from struct import Struct
-from typing import Any, NamedTuple
+from typing import NamedTuple, Self
 
 from coordination.errors import RemoteProtocolError
 from coordination.wire import opcodes
@@ -23,12 +23,10 @@ from coordination.wire.jute import (
     get_buffer,
     get_count,
     get_int,
-    get_long,
     get_string,
     get_string_and_buffer,
     get_strings,
     pack_int,
-    pack_long,
     put_bool,
     put_buffer,
     put_string,
@@ -36,7 +34,7 @@ from coordination.wire.jute import (
     truncated,
     unpack_int,
 )
-from coordination.wire.records import Acl, get_acls, put_acls
+from coordination.wire.records import Acl, Long, get_acls, get_fields, layout_of, put_acls, put_fields
 
 HEADER = Struct(">qiqqi")
 HEADER_BYTES = HEADER.size
@@ -63,6 +61,20 @@ class TxnDigest(NamedTuple):
     """The digest of the tree, as an unsigned number."""
 
 
+class _RareTxn:
+    """A txn that is rare enough for the generic encoder and decoder, which follow the annotations of its fields."""
+
+    __slots__ = ()
+
+    def encode(self) -> bytes:
+        return put_fields(self)
+
+    @classmethod
+    def decode(cls, buf: bytes, pos: int, end: int) -> tuple[Self, int]:
+        values, pos = get_fields(layout_of(cls), buf, pos, end)  # type: ignore[arg-type]
+        return cls(*values), pos
+
+
 @dataclass(slots=True)
 class CreateTxn:
     path: str
@@ -84,27 +96,20 @@ class CreateTxn:
 
 
 @dataclass(slots=True)
-class CreateContainerTxn:
+class CreateContainerTxn(_RareTxn):
     path: str
     data: bytes | None
     acl: tuple[Acl, ...]
     parent_cversion: int
-
-    def encode(self) -> bytes:
-        return put_string(self.path) + put_buffer(self.data) + put_acls(self.acl) + pack_int(self.parent_cversion)
 
 
 @dataclass(slots=True)
-class CreateTtlTxn:
+class CreateTtlTxn(_RareTxn):
     path: str
     data: bytes | None
     acl: tuple[Acl, ...]
     parent_cversion: int
-    ttl_ms: int
-
-    def encode(self) -> bytes:
-        head = put_string(self.path) + put_buffer(self.data) + put_acls(self.acl)
-        return head + pack_int(self.parent_cversion) + pack_long(self.ttl_ms)
+    ttl_ms: Long
 
 
 @dataclass(slots=True)
@@ -126,30 +131,24 @@ class SetDataTxn:
 
 
 @dataclass(slots=True)
-class CheckVersionTxn:
+class CheckVersionTxn(_RareTxn):
     path: str
     version: int
 
-    def encode(self) -> bytes:
+    def encode(self) -> bytes:  # written out for speed: each fenced write of a controller has one
         return put_string(self.path) + pack_int(self.version)
 
 
 @dataclass(slots=True)
-class SetAclTxn:
+class SetAclTxn(_RareTxn):
     path: str
     acl: tuple[Acl, ...]
     version: int
 
-    def encode(self) -> bytes:
-        return put_string(self.path) + put_acls(self.acl) + pack_int(self.version)
-
 
 @dataclass(slots=True)
-class CreateSessionTxn:
+class CreateSessionTxn(_RareTxn):
     timeout_ms: int
-
-    def encode(self) -> bytes:
-        return pack_int(self.timeout_ms)
 
 
 @dataclass(slots=True)
@@ -162,11 +161,8 @@ class CloseSessionTxn:
 
 
 @dataclass(slots=True)
-class ErrorTxn:
+class ErrorTxn(_RareTxn):
     code: int
-
-    def encode(self) -> bytes:
-        return pack_int(self.code)
 
 
 @dataclass(slots=True)
@@ -244,19 +240,6 @@ def _create(buf: bytes, pos: int, end: int) -> tuple[CreateTxn, int]:
     return CreateTxn(path, data, acl, ephemeral, parent_cversion), pos
 
 
-def _fields(record: Callable[..., TxnBody], *getters: Callable[[bytes, int, int], tuple[Any, int]]) -> Decoder:
-    """Return a generic decoder that reads one field per getter and passes them to `record`. For rare txn types."""
-
-    def decode(buf: bytes, pos: int, end: int) -> tuple[TxnBody, int]:
-        values: list[Any] = []
-        for get in getters:
-            value, pos = get(buf, pos, end)
-            values.append(value)
-        return record(*values), pos
-
-    return decode
-
-
 def _delete(buf: bytes, pos: int, end: int) -> tuple[DeleteTxn, int]:
     path, pos = get_string(buf, pos, end)
     return DeleteTxn(path), pos
@@ -299,17 +282,17 @@ _DECODERS = _Decoders(
     {
         opcodes.CREATE: _create,
         opcodes.CREATE2: _create,
-        opcodes.CREATE_CONTAINER: _fields(CreateContainerTxn, get_string, get_buffer, get_acls, get_int),
-        opcodes.CREATE_TTL: _fields(CreateTtlTxn, get_string, get_buffer, get_acls, get_int, get_long),
+        opcodes.CREATE_CONTAINER: CreateContainerTxn.decode,
+        opcodes.CREATE_TTL: CreateTtlTxn.decode,
         opcodes.DELETE: _delete,
         opcodes.DELETE_CONTAINER: _delete,
         opcodes.SET_DATA: _set_data,
         opcodes.RECONFIG: _set_data,
-        opcodes.CHECK: _fields(CheckVersionTxn, get_string, get_int),
-        opcodes.SET_ACL: _fields(SetAclTxn, get_string, get_acls, get_int),
-        opcodes.CREATE_SESSION: _fields(CreateSessionTxn, get_int),
+        opcodes.CHECK: CheckVersionTxn.decode,
+        opcodes.SET_ACL: SetAclTxn.decode,
+        opcodes.CREATE_SESSION: CreateSessionTxn.decode,
         opcodes.CLOSE_SESSION: _close_session,
-        opcodes.ERROR: _fields(ErrorTxn, get_int),
+        opcodes.ERROR: ErrorTxn.decode,
         opcodes.MULTI: _multi,
     }
 )

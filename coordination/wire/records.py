@@ -1,12 +1,13 @@
-"""The Stat, ACL and handshake records, and the field types that requests are built from.
+"""The Stat, ACL and handshake records, and the field types that requests and txns are built from.
 
 Source: zookeeper.jute (org.apache.zookeeper.data and .proto).
 """
 
 from collections.abc import Callable
+from dataclasses import fields
 from functools import cache
 from struct import Struct
-from typing import Any, NamedTuple, Protocol
+from typing import Annotated, Any, NamedTuple, get_origin
 
 from coordination.errors import RemoteProtocolError
 from coordination.wire.jute import (
@@ -38,12 +39,26 @@ PASSWORD_BYTES = 16
 
 
 class Stat(NamedTuple):
-    """The metadata of a znode. Times are milliseconds since the Unix epoch; `ephemeral_owner` is a session id or 0."""
+    """The metadata of a znode, as defined by Stat in zookeeper.jute.
+
+    Attributes:
+        czxid: The zxid of the transaction that created the znode.
+        mzxid: The zxid of the transaction that last modified its value.
+        ctime_ms: The creation time on the server's clock, in milliseconds since the Unix epoch.
+        mtime_ms: The time of the last modification of its value, in the same unit.
+        version: The number of changes to its value.
+        cversion: The number of changes to its list of children.
+        aversion: The number of changes to its ACL.
+        ephemeral_owner: The id of the owning session, or 0 if the znode is not ephemeral.
+        data_length: The length of its value in bytes.
+        num_children: The number of children.
+        pzxid: The zxid of the transaction that last created or deleted a child.
+    """
 
     czxid: int
     mzxid: int
-    ctime: int
-    mtime: int
+    ctime_ms: int
+    mtime_ms: int
     version: int
     cversion: int
     aversion: int
@@ -51,9 +66,6 @@ class Stat(NamedTuple):
     data_length: int
     num_children: int
     pzxid: int
-
-    def encode(self) -> bytes:
-        return STAT.pack(*self)
 
 
 def get_stat(buf: bytes, pos: int, end: int) -> tuple[Stat, int]:
@@ -159,26 +171,40 @@ class ConnectResponse(NamedTuple):
         return head + put_buffer(self.password) + tail
 
 
-def _password_and_flag(buf: bytes, pos: int, end: int) -> tuple[bytes, bool | None]:
-    password, pos = get_buffer(buf, pos, end)
+def _get_handshake[R](record: Callable[..., R], head: Struct, buf: bytes, pos: int, end: int) -> R:
+    """Decode either record of the handshake: the numbers in `head`, the password, and the optional flag."""
+    if end - pos < head.size:
+        raise RemoteProtocolError(f"a {record.__name__} has at least {head.size} bytes, this one {end - pos}")
+    numbers = head.unpack_from(buf, pos)
+    password, pos = get_buffer(buf, pos + head.size, end)
     read_only = None if pos >= end else buf[pos] != 0
-    return password or b"", read_only
+    return record(*numbers, password or b"", read_only)
 
 
 def decode_connect_request(buf: bytes, pos: int, end: int) -> ConnectRequest:
-    if end - pos < _CONNECT_HEAD.size:
-        raise RemoteProtocolError(f"a ConnectRequest has at least {_CONNECT_HEAD.size} bytes, this one {end - pos}")
-    head: tuple[int, int, int, int] = _CONNECT_HEAD.unpack_from(buf, pos)
-    password, read_only = _password_and_flag(buf, pos + _CONNECT_HEAD.size, end)
-    return ConnectRequest(*head, password, read_only)
+    return _get_handshake(ConnectRequest, _CONNECT_HEAD, buf, pos, end)
 
 
 def decode_connect_response(buf: bytes, pos: int, end: int) -> ConnectResponse:
-    if end - pos < _CONNECTED_HEAD.size:
-        raise RemoteProtocolError(f"a ConnectResponse has at least {_CONNECTED_HEAD.size} bytes, this one {end - pos}")
-    head: tuple[int, int, int] = _CONNECTED_HEAD.unpack_from(buf, pos)
-    password, read_only = _password_and_flag(buf, pos + _CONNECTED_HEAD.size, end)
-    return ConnectResponse(*head, password, read_only)
+    return _get_handshake(ConnectResponse, _CONNECTED_HEAD, buf, pos, end)
+
+
+def get_parts[T](
+    get_part: Callable[[int, bytes, int, int], tuple[T, int]], buf: bytes, pos: int, end: int
+) -> tuple[list[T], int]:
+    """Decode the parts of a multi or multiRead, or of the reply to one.
+
+    `get_part(opcode, buf, pos, end)` decodes one part, or raises if its opcode is not allowed.
+    """
+    parts: list[T] = []
+    while True:
+        opcode, pos = get_int(buf, pos, end)
+        done, pos = get_bool(buf, pos, end)
+        _, pos = get_int(buf, pos, end)  # the error code, which the body of a reply repeats
+        if done:
+            return parts, pos
+        part, pos = get_part(opcode, buf, pos, end)
+        parts.append(part)
 
 
 class Field(NamedTuple):
@@ -191,13 +217,8 @@ class Field(NamedTuple):
     put: Callable[[Any], bytes]
 
 
-type Layout = tuple[Field, ...]
-"""The types of a record's fields in wire order, not counting the `xid` and `opcode` that precede them."""
-
-
-class Record(Protocol):
-    @property
-    def layout(self) -> Layout: ...
+type Layout = tuple[tuple[str, Field], ...]
+"""The names and types of a record's fields in wire order, not counting the `xid` and `opcode` that precede them."""
 
 
 def _get_string_or_empty(buf: bytes, pos: int, end: int) -> tuple[str, int]:
@@ -218,34 +239,39 @@ def _get_present_strings(buf: bytes, pos: int, end: int) -> tuple[list[str], int
     return get_strings(buf, pos, end)
 
 
-BOOL = Field(get_bool, put_bool)
-INT = Field(get_int, pack_int)
-LONG = Field(get_long, pack_long)
-STRING = Field(get_string, put_string)
-NULLABLE_STRING = Field(get_nullable_string, put_nullable_string)
-STRING_OR_EMPTY = Field(_get_string_or_empty, put_string)  # null is read as an empty string
-BUFFER = Field(get_buffer, put_buffer)  # may be null
-PRESENT_BUFFER = Field(_get_present_buffer, put_buffer)
-STRINGS = Field(_get_present_strings, put_strings)
-ACLS = Field(get_acls, put_acls)
+_FIELD_OF: dict[Any, Field] = {
+    bool: Field(get_bool, put_bool),
+    int: Field(get_int, pack_int),
+    str: Field(get_string, put_string),
+    str | None: Field(get_nullable_string, put_nullable_string),
+    bytes: Field(_get_present_buffer, put_buffer),
+    bytes | None: Field(get_buffer, put_buffer),
+    list[str]: Field(_get_present_strings, put_strings),
+    tuple[Acl, ...]: Field(get_acls, put_acls),
+}
+Long = Annotated[int, Field(get_long, pack_long)]
+StringOrEmpty = Annotated[str, Field(_get_string_or_empty, put_string)]  # null is read as an empty string
 
 
 @cache
-def _names(record: type) -> tuple[str, ...]:
-    slots: tuple[str, ...] = record.__slots__  # type: ignore[attr-defined]
-    return tuple(name for name in slots if name not in ("xid", "opcode"))
+def layout_of(record: Any) -> Layout:
+    """Return the layout of a dataclass. A field's annotation gives its wire type, unless it is `Annotated` with one."""
+    body: dict[str, Any] = {each.name: each.type for each in fields(record) if each.name not in ("xid", "opcode")}
+    return tuple(
+        (name, hint.__metadata__[0] if get_origin(hint) is Annotated else _FIELD_OF[hint])
+        for name, hint in body.items()
+    )
 
 
-def put_fields(record: Record) -> bytes:
-    """Encode the body of a record: all its fields except xid and opcode."""
-    names = _names(type(record))
-    return b"".join([field.put(getattr(record, name)) for name, field in zip(names, record.layout, strict=False)])
+def put_fields(record: Any, layout: Layout | None = None) -> bytes:
+    """Encode the body of a record: the fields of `layout`, by default all except xid and opcode."""
+    return b"".join([field.put(getattr(record, name)) for name, field in layout or layout_of(record.__class__)])
 
 
 def get_fields(layout: Layout, buf: bytes, pos: int, end: int) -> tuple[list[Any], int]:
     """Decode the fields of `layout`, and return their values and the next position."""
     values: list[Any] = []
-    for field in layout:
+    for _, field in layout:
         value, pos = field.get(buf, pos, end)
         values.append(value)
     return values, pos
@@ -258,8 +284,7 @@ def decoder_of[R](
 
     Pass `opcode` and `layout` for a class that is shared by several opcodes.
     """
-    fields: Layout = record.layout if layout is None else layout  # type: ignore[attr-defined]
-    getters = tuple(field.get for field in fields)
+    getters = tuple(field.get for _, field in layout or layout_of(record))
 
     def decode(xid: int, buf: bytes, pos: int, end: int) -> R:
         values: list[Any] = [xid] if opcode is None else [xid, opcode]

@@ -16,7 +16,6 @@ from coordination.errors import KeeperError, RemoteProtocolError
 from coordination.wire import opcodes
 from coordination.wire.jute import (
     FALSE,
-    get_bool,
     get_buffer,
     get_int,
     get_string,
@@ -26,7 +25,7 @@ from coordination.wire.jute import (
     put_string,
 )
 from coordination.wire.opcodes import ERROR, STATE_SYNC_CONNECTED, XID_NOTIFICATION
-from coordination.wire.records import Acl, Stat, get_acls, get_stat
+from coordination.wire.records import Acl, Stat, get_acls, get_parts, get_stat
 
 LENGTH_AND_HEADER = Struct(">iiqi")
 HEADER = Struct(">iqi")
@@ -159,53 +158,39 @@ def multi(buf: bytes, pos: int, end: int) -> list[WriteResult]:
     If an operation failed, none was applied. Its result is then the error, earlier results are None, and later ones are
     RuntimeInconsistencyError.
     """
-    results: list[WriteResult] = []
-    while True:
-        kind, done, pos = _part(buf, pos, end)
-        if done:
-            return results
-        if kind == opcodes.ERROR:
-            code, pos = get_int(buf, pos, end)
-            results.append(errors.from_code(code) if code else None)
-        elif kind == opcodes.CREATE:
-            created, pos = get_string(buf, pos, end)
-            results.append(created)
-        elif kind == opcodes.CREATE2:
-            created, pos = get_string(buf, pos, end)
-            znode_stat, pos = get_stat(buf, pos, end)
-            results.append((created, znode_stat))
-        elif kind == opcodes.SET_DATA:
-            znode_stat, pos = get_stat(buf, pos, end)
-            results.append(znode_stat)
-        elif kind in (opcodes.DELETE, opcodes.CHECK):
-            results.append(None)
-        else:
-            raise RemoteProtocolError(f"a multi was answered with a part of opcode {kind}")
+    return get_parts(_write_result, buf, pos, end)[0]
+
+
+def _write_result(opcode: int, buf: bytes, pos: int, end: int) -> tuple[WriteResult, int]:
+    if opcode == opcodes.ERROR:
+        code, pos = get_int(buf, pos, end)
+        return errors.from_code(code) if code else None, pos
+    if opcode == opcodes.CREATE:
+        return get_string(buf, pos, end)
+    if opcode == opcodes.CREATE2:
+        created, pos = get_string(buf, pos, end)
+        znode_stat, pos = get_stat(buf, pos, end)
+        return (created, znode_stat), pos
+    if opcode == opcodes.SET_DATA:
+        return get_stat(buf, pos, end)
+    if opcode in (opcodes.DELETE, opcodes.CHECK):
+        return None, pos
+    raise RemoteProtocolError(f"a multi was answered with a part of opcode {opcode}")
 
 
 def multi_read(buf: bytes, pos: int, end: int) -> list[ReadResult]:
     """Decode a multiRead reply into one result per operation."""
-    results: list[ReadResult] = []
-    while True:
-        kind, done, pos = _part(buf, pos, end)
-        if done:
-            return results
-        if kind == opcodes.ERROR:
-            code, pos = get_int(buf, pos, end)
-            results.append(errors.from_code(code))
-        elif kind == opcodes.GET_DATA:
-            value, pos = get_buffer(buf, pos, end)
-            znode_stat, pos = get_stat(buf, pos, end)
-            results.append((value, znode_stat))
-        elif kind == opcodes.GET_CHILDREN:
-            names, pos = get_strings(buf, pos, end)
-            results.append(names)
-        else:
-            raise RemoteProtocolError(f"a multiRead was answered with a part of opcode {kind}")
+    return get_parts(_read_result, buf, pos, end)[0]
 
 
-def _part(buf: bytes, pos: int, end: int) -> tuple[int, bool, int]:
-    kind, pos = get_int(buf, pos, end)
-    done, pos = get_bool(buf, pos, end)
-    _, pos = get_int(buf, pos, end)  # the error code, which the body repeats
-    return kind, done, pos
+def _read_result(opcode: int, buf: bytes, pos: int, end: int) -> tuple[ReadResult, int]:
+    if opcode == opcodes.ERROR:
+        code, pos = get_int(buf, pos, end)
+        return errors.from_code(code), pos
+    if opcode == opcodes.GET_DATA:
+        value, pos = get_buffer(buf, pos, end)
+        znode_stat, pos = get_stat(buf, pos, end)
+        return (value, znode_stat), pos
+    if opcode == opcodes.GET_CHILDREN:
+        return get_strings(buf, pos, end)
+    raise RemoteProtocolError(f"a multiRead was answered with a part of opcode {opcode}")

@@ -7,12 +7,12 @@ compared.
 
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Any
+from typing import Annotated, Any
 
 from coordination.testing.raw_client import RawClient, create
 from coordination.wire import opcodes
 from coordination.wire.jute import get_buffer
-from coordination.wire.records import Field, Layout
+from coordination.wire.records import Field
 from coordination.wire.requests import Auth, CloseSession, Ping, SetWatches, encode
 
 from .tokens import Names, Token, as_compared
@@ -28,12 +28,8 @@ class Raw:
     """A request given as bytes, which may be malformed."""
 
     opcode: int
-    payload: bytes = b""
+    payload: Annotated[bytes, Field(get_buffer, bytes)] = b""  # written as it is
     xid: int = 0
-
-    @property
-    def layout(self) -> Layout:
-        return (Field(get_buffer, bytes),)  # written as it is
 
 
 @dataclass(slots=True)

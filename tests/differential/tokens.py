@@ -126,7 +126,7 @@ class Names:
         return Stat(
             self.zxid(raw.czxid),
             self.zxid(raw.mzxid),
-            (self._time(raw.czxid, raw.ctime), self._time(raw.mzxid, raw.mtime)),
+            (self._time(raw.czxid, raw.ctime_ms), self._time(raw.mzxid, raw.mtime_ms)),
             raw.version,
             raw.cversion,
             raw.aversion,

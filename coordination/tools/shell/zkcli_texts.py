@@ -104,9 +104,9 @@ def stat_json(stat: Stat) -> dict[str, str | int]:
     """
     return {
         "cZxid": hex_of(stat.czxid),
-        "ctime_ms": stat.ctime,
+        "ctime_ms": stat.ctime_ms,
         "mZxid": hex_of(stat.mzxid),
-        "mtime_ms": stat.mtime,
+        "mtime_ms": stat.mtime_ms,
         "pZxid": hex_of(stat.pzxid),
         "cversion": stat.cversion,
         "dataVersion": stat.version,

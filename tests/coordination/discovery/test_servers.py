@@ -17,7 +17,6 @@ import pytest
 import trio
 
 import coordination
-from coordination.client.operations import Stat
 from coordination.discovery import (
     ServiceDiscovery,
     ServiceInstance,
@@ -29,6 +28,7 @@ from coordination.discovery import (
 from coordination.discovery.dns_server import respond, services_of
 from coordination.discovery.instance import decode, encode
 from coordination.recipes import Znode
+from coordination.wire.records import Stat
 from tests.coordination.recipes.steps import lose_session
 
 DOMAIN = dns.name.from_text("services.test")

@@ -7,7 +7,6 @@ import pytest
 import trio
 
 import coordination
-from coordination.client.operations import Stat
 from coordination.recipes.base import OwnZnode
 from coordination.recipes.cache import (
     Change,
@@ -21,6 +20,7 @@ from coordination.recipes.cache import (
 )
 from coordination.recipes.party import Party
 from coordination.recipes.persistent_node import PersistentNode
+from coordination.wire.records import Stat
 
 ADDED, CHANGED, REMOVED = Kind
 

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from coordination import errors
 from coordination.errors import RemoteProtocolError
-from coordination.wire import opcodes, replies
+from coordination.wire import opcodes, records, replies
 from coordination.wire.jute import pack_int, put_buffer, put_string, put_strings, put_vector
 from coordination.wire.records import (
     OPEN_ACL,
@@ -65,15 +65,16 @@ def test_a_truncated_header_is_rejected() -> None:
 
 
 STAT = Stat(*range(1, 12))
+STAT_BYTES = records.STAT.pack(*STAT)
 BODIES: list[tuple[Callable[[bytes, int, int], object], bytes, object]] = [
     (replies.path, put_string("/a"), "/a"),
-    (replies.path_and_stat, put_string("/a") + STAT.encode(), ("/a", STAT)),
-    (replies.stat, STAT.encode(), STAT),
-    (replies.data, put_buffer(b"x") + STAT.encode(), (b"x", STAT)),
-    (replies.data, put_buffer(None) + STAT.encode(), (None, STAT)),
-    (replies.acl, put_acls(OPEN_ACL) + STAT.encode(), (OPEN_ACL, STAT)),
+    (replies.path_and_stat, put_string("/a") + STAT_BYTES, ("/a", STAT)),
+    (replies.stat, STAT_BYTES, STAT),
+    (replies.data, put_buffer(b"x") + STAT_BYTES, (b"x", STAT)),
+    (replies.data, put_buffer(None) + STAT_BYTES, (None, STAT)),
+    (replies.acl, put_acls(OPEN_ACL) + STAT_BYTES, (OPEN_ACL, STAT)),
     (replies.children, put_strings(["a", "b"]), ["a", "b"]),
-    (replies.children_and_stat, put_strings([]) + STAT.encode(), ([], STAT)),
+    (replies.children_and_stat, put_strings([]) + STAT_BYTES, ([], STAT)),
     (replies.number, pack_int(7), 7),
     (
         replies.identities,
@@ -83,8 +84,8 @@ BODIES: list[tuple[Callable[[bytes, int, int], object], bytes, object]] = [
     (
         replies.multi,
         multi_part(opcodes.CREATE, put_string("/a"))
-        + multi_part(opcodes.CREATE2, put_string("/b") + STAT.encode())
-        + multi_part(opcodes.SET_DATA, STAT.encode())
+        + multi_part(opcodes.CREATE2, put_string("/b") + STAT_BYTES)
+        + multi_part(opcodes.SET_DATA, STAT_BYTES)
         + multi_part(opcodes.DELETE)
         + multi_part(opcodes.CHECK)
         + MULTI_END,
@@ -92,7 +93,7 @@ BODIES: list[tuple[Callable[[bytes, int, int], object], bytes, object]] = [
     ),
     (
         replies.multi_read,
-        multi_part(opcodes.GET_DATA, put_buffer(b"") + STAT.encode())
+        multi_part(opcodes.GET_DATA, put_buffer(b"") + STAT_BYTES)
         + multi_part(opcodes.GET_CHILDREN, put_strings(["a"]))
         + MULTI_END,
         [(b"", STAT), ["a"]],
