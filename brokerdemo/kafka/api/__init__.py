@@ -9,7 +9,7 @@ from collections.abc import Callable
 
 from brokerdemo.kafka.frames import Chunk
 from brokerdemo.kafka.message_codec import reader, writer
-from brokerdemo.kafka.resources import RequestBody
+from brokerdemo.kafka.resources import PartitionIndex, RequestBody, TopicName
 from brokerdemo.kafka.schema import Int16, Int32, Int64, message, since, tagged
 
 API_VERSIONS_KEY = 18
@@ -86,6 +86,20 @@ class _ByVersion[Function](dict[int, Function]):
     def __missing__(self, version: int) -> Function:
         function = self[version] = self._compiler(self._message, version, version >= self._flexible_since)
         return function
+
+
+@message
+class PartitionOutcome:
+    """The result for one partition, in the responses that report only an error code."""
+
+    partition_index: PartitionIndex
+    error_code: Int16 = 0
+
+
+@message
+class TopicOutcome:
+    name: TopicName
+    partitions: list[PartitionOutcome]
 
 
 @message

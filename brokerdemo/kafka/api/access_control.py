@@ -266,7 +266,7 @@ class RenewDelegationTokenRequest(RequestBody):
 
 
 @message
-class RenewDelegationTokenResponse:
+class TokenExpiryResponse:
     error_code: Int16 = 0
     expiry_timestamp_ms: Int64 = -1
     throttle_time_ms: Int32 = 0
@@ -278,13 +278,6 @@ class ExpireDelegationTokenRequest(RequestBody):
 
     hmac: bytes
     expiry_time_period_ms: Int64
-
-
-@message
-class ExpireDelegationTokenResponse:
-    error_code: Int16 = 0
-    expiry_timestamp_ms: Int64 = -1
-    throttle_time_ms: Int32 = 0
 
 
 @message
@@ -318,12 +311,8 @@ class DescribeDelegationTokenResponse:
 CREATE_DELEGATION_TOKEN = Api(
     38, CreateDelegationTokenRequest, CreateDelegationTokenResponse, versions=(0, 3), flexible_since=2
 )
-RENEW_DELEGATION_TOKEN = Api(
-    39, RenewDelegationTokenRequest, RenewDelegationTokenResponse, versions=(0, 2), flexible_since=2
-)
-EXPIRE_DELEGATION_TOKEN = Api(
-    40, ExpireDelegationTokenRequest, ExpireDelegationTokenResponse, versions=(0, 2), flexible_since=2
-)
+RENEW_DELEGATION_TOKEN = Api(39, RenewDelegationTokenRequest, TokenExpiryResponse, versions=(0, 2), flexible_since=2)
+EXPIRE_DELEGATION_TOKEN = Api(40, ExpireDelegationTokenRequest, TokenExpiryResponse, versions=(0, 2), flexible_since=2)
 DESCRIBE_DELEGATION_TOKEN = Api(
     41, DescribeDelegationTokenRequest, DescribeDelegationTokenResponse, versions=(0, 3), flexible_since=2
 )

@@ -172,14 +172,8 @@ class IncrementalAlterConfigsRequest(RequestBody):
     validate_only: bool
 
 
-@message
-class IncrementalAlterConfigsResponse:
-    throttle_time_ms: Int32 = 0
-    responses: list[AlterConfigsResourceResponse]
-
-
 INCREMENTAL_ALTER_CONFIGS = Api(
-    44, IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse, versions=(0, 1), flexible_since=1
+    44, IncrementalAlterConfigsRequest, AlterConfigsResponse, versions=(0, 1), flexible_since=1
 )
 
 

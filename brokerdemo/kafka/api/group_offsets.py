@@ -2,7 +2,7 @@
 
 from typing import Self
 
-from brokerdemo.kafka.api import Api
+from brokerdemo.kafka.api import Api, TopicOutcome
 from brokerdemo.kafka.resources import GroupId, PartitionIndex, RequestBody, TopicName, TransactionalId
 from brokerdemo.kafka.schema import Int16, Int32, Int64, message, since, until
 
@@ -39,21 +39,9 @@ class OffsetCommitRequest(RequestBody):
 
 
 @message
-class OffsetCommitResponsePartition:
-    partition_index: PartitionIndex
-    error_code: Int16 = 0
-
-
-@message
-class OffsetCommitResponseTopic:
-    name: TopicName
-    partitions: list[OffsetCommitResponsePartition]
-
-
-@message
 class OffsetCommitResponse:
     throttle_time_ms: Int32 = since(3, 0)
-    topics: list[OffsetCommitResponseTopic]
+    topics: list[TopicOutcome]
 
 
 OFFSET_COMMIT = Api(8, OffsetCommitRequest, OffsetCommitResponse, versions=(0, 9), flexible_since=8)
@@ -90,7 +78,7 @@ class TxnOffsetCommitRequest(RequestBody):
 @message
 class TxnOffsetCommitResponse:
     throttle_time_ms: Int32 = 0
-    topics: list[OffsetCommitResponseTopic]
+    topics: list[TopicOutcome]
 
 
 TXN_OFFSET_COMMIT = Api(28, TxnOffsetCommitRequest, TxnOffsetCommitResponse, versions=(0, 5), flexible_since=3, sends=3)
@@ -190,22 +178,10 @@ class OffsetDeleteRequest(RequestBody):
 
 
 @message
-class OffsetDeleteResponsePartition:
-    partition_index: PartitionIndex
-    error_code: Int16 = 0
-
-
-@message
-class OffsetDeleteResponseTopic:
-    name: TopicName
-    partitions: list[OffsetDeleteResponsePartition]
-
-
-@message
 class OffsetDeleteResponse:
     error_code: Int16 = 0
     throttle_time_ms: Int32 = 0
-    topics: list[OffsetDeleteResponseTopic]
+    topics: list[TopicOutcome]
 
 
 OFFSET_DELETE = Api(47, OffsetDeleteRequest, OffsetDeleteResponse, versions=(0, 0))

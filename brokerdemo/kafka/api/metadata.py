@@ -2,7 +2,7 @@
 
 from typing import Self, override
 
-from brokerdemo.kafka.api import Api
+from brokerdemo.kafka.api import Api, PartitionOutcome
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.resources import Errors, PartitionIndex, RequestBody, Resource, ResourceType, TopicId, TopicName
 from brokerdemo.kafka.schema import NO_UUID, Int8, Int16, Int32, Int64, Uuid, message, since
@@ -290,21 +290,15 @@ class AlterReplicaLogDirsRequest(RequestBody):
         """Reject the partitions of all directories, which the response does not distinguish."""
         response = AlterReplicaLogDirsResponse(results=[])
         for topic in (topic for directory in self.dirs for topic in directory.topics):
-            results = [AlterReplicaLogDirPartitionResult(partition_index=n, error_code=error) for n in topic.partitions]
+            results = [PartitionOutcome(partition_index=n, error_code=error) for n in topic.partitions]
             response.results.append(AlterReplicaLogDirTopicResult(topic_name=topic.name, partitions=results))
         return response
 
 
 @message
-class AlterReplicaLogDirPartitionResult:
-    partition_index: PartitionIndex
-    error_code: Int16 = 0
-
-
-@message
 class AlterReplicaLogDirTopicResult:
     topic_name: TopicName
-    partitions: list[AlterReplicaLogDirPartitionResult]
+    partitions: list[PartitionOutcome]
 
 
 @message

@@ -2,7 +2,7 @@
 
 from typing import Any, Self, override
 
-from brokerdemo.kafka.api import Api
+from brokerdemo.kafka.api import Api, TopicOutcome
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.resources import (
     Errors,
@@ -280,21 +280,9 @@ class WriteTxnMarkersRequest(RequestBody):
 
 
 @message
-class WritableTxnMarkerPartitionResult:
-    partition_index: PartitionIndex
-    error_code: Int16 = 0
-
-
-@message
-class WritableTxnMarkerTopicResult:
-    name: TopicName
-    partitions: list[WritableTxnMarkerPartitionResult]
-
-
-@message
 class WritableTxnMarkerResult:
     producer_id: ProducerId
-    topics: list[WritableTxnMarkerTopicResult]
+    topics: list[TopicOutcome]
 
 
 @message

@@ -6,7 +6,7 @@ Every Kafka broker lists those for quotas, and tools derive a broker's release f
 from typing import override
 
 from brokerdemo.kafka.api import Api
-from brokerdemo.kafka.api.group_membership import Assignment
+from brokerdemo.kafka.api.group_membership import ConsumerGroupHeartbeatResponse
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.resources import GroupId, RequestBody, TopicName
 from brokerdemo.kafka.schema import Float64, Int8, Int16, Int32, message
@@ -115,17 +115,6 @@ class ShareGroupHeartbeatRequest(RequestBody):
     subscribed_topic_names: list[TopicName] | None = None
 
 
-@message
-class ShareGroupHeartbeatResponse:
-    throttle_time_ms: Int32 = 0
-    error_code: Int16 = 0
-    error_message: str | None = None
-    member_id: str | None = None
-    member_epoch: Int32 = 0
-    heartbeat_interval_ms: Int32 = 0
-    assignment: Assignment | None = None
-
-
 SHARE_GROUP_HEARTBEAT = Api(
-    76, ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse, versions=(1, 1), flexible_since=0
+    76, ShareGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, versions=(1, 1), flexible_since=0
 )

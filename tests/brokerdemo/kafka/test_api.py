@@ -132,15 +132,15 @@ def our_fields(message: Any, version: int, prefix: str = "") -> Iterator[Any]:
             yield from our_fields(element, version, prefix + name + ".")
 
 
-def kafka_schema(message: Any) -> Any:
-    text = (resources.files("kafka.protocol.schemas.resources") / f"{message.__name__}.json").read_text()
+def kafka_schema(name: str) -> Any:
+    text = (resources.files("kafka.protocol.schemas.resources") / f"{name}.json").read_text()
     return json.loads(re.sub(r"(?m)^\s*//.*$", "", text))
 
 
 @pytest.mark.parametrize(("api", "kind"), MESSAGES)
 def test_fields_match_kafkas_schemas(api: Api[Any, Any], kind: str) -> None:
     message = getattr(api, kind)
-    schema = kafka_schema(message)
+    schema = kafka_schema(api.name + kind.title())
     common = {struct["name"]: struct["fields"] for struct in schema.get("commonStructs", [])}
     if kind == "request":
         assert api.key == schema["apiKey"]
@@ -174,7 +174,7 @@ def our_entities(annotation: Any, version: int) -> Iterator[Any]:
 
 @pytest.mark.parametrize("api", [api for api in APIS if api.key not in ONLY_IN_KIO], ids=repr)
 def test_a_request_declares_the_resources_that_kafkas_schema_does(api: Api[Any, Any]) -> None:
-    schema = kafka_schema(api.request)
+    schema = kafka_schema(api.request.__name__)
     common = {struct["name"]: struct["fields"] for struct in schema.get("commonStructs", [])}
     for version in range(api.first_version, api.last_version + 1):
         assert list(our_entities(api.request, version)) == list(kafka_entities(schema["fields"], common, version))
@@ -197,7 +197,7 @@ def kafka_python_classes() -> dict[str, Any]:
 def test_encoding_matches_kafka_python(api: Api[Any, Any], kind: str) -> None:
     from kafka.protocol.api_message import ApiMessage  # its plain methods: some messages override them for its client
 
-    theirs = kafka_python_classes()[getattr(api, kind).__name__]
+    theirs = kafka_python_classes()[api.name + kind.title()]
     for version in range(api.first_version, api.last_version + 1):
         for full in (True, False):
             message = example(getattr(api, kind), version, count(1), full=full)
@@ -218,7 +218,7 @@ def test_encoding_matches_kio(api: Api[Any, Any], full: bool) -> None:
         for kind in ("request", "response"):
             message = getattr(api, kind)
             module = importlib.import_module(f"kio.schema.{package}.v{version}.{kind}")
-            theirs = getattr(module, message.__name__)
+            theirs = getattr(module, api.name + kind.title())
             encoded = write(api, kind, version, example(message, version, count(1), full=full))
             entity, size = entity_reader(theirs)(memoryview(encoded), 0)
             again = io.BytesIO()

@@ -14,6 +14,7 @@ from brokerdemo.broker.serving.kafka_apis import KafkaApis
 from brokerdemo.broker.timers import monotonic_ms, wall_ms
 from brokerdemo.common.internal_topics import OFFSETS_TOPIC
 from brokerdemo.common.topic_partition import PartitionKey
+from brokerdemo.kafka.api import PartitionOutcome, TopicOutcome
 from brokerdemo.kafka.api.group_offsets import (
     OFFSET_COMMIT,
     OFFSET_DELETE,
@@ -21,12 +22,8 @@ from brokerdemo.kafka.api.group_offsets import (
     TXN_OFFSET_COMMIT,
     OffsetCommitRequest,
     OffsetCommitRequestPartition,
-    OffsetCommitResponsePartition,
-    OffsetCommitResponseTopic,
     OffsetDeleteRequest,
     OffsetDeleteResponse,
-    OffsetDeleteResponsePartition,
-    OffsetDeleteResponseTopic,
     OffsetFetchRequest,
     OffsetFetchRequestGroup,
     OffsetFetchResponse,
@@ -125,14 +122,14 @@ def _commit(
     if error is ErrorCode.NONE:
         error = shard if isinstance(shard, ErrorCode) else _group_error(apis, shard, request)
     now_ms = wall_ms()
-    topics: list[OffsetCommitResponseTopic] = []
-    stored: list[OffsetCommitResponsePartition] = []
+    topics: list[TopicOutcome] = []
+    stored: list[PartitionOutcome] = []
     offsets: list[tuple[Key, OffsetValue]] = []
     for topic in body.topics:
-        topics.append(OffsetCommitResponseTopic(name=topic.name, partitions=[]))
+        topics.append(TopicOutcome(name=topic.name, partitions=[]))
         for asked in topic.partitions:
             rejection = error or _offset_error(apis, body, topic.name, asked)
-            result = OffsetCommitResponsePartition(partition_index=asked.partition_index, error_code=rejection)
+            result = PartitionOutcome(partition_index=asked.partition_index, error_code=rejection)
             topics[-1].partitions.append(result)
             if rejection is ErrorCode.NONE:
                 known = apis.metadata.topics[topic.name]
@@ -328,12 +325,12 @@ async def offset_delete(apis: KafkaApis, request: Request[OffsetDeleteRequest], 
         if keys:
             error = await outcome(partial(apis.groups.remove, shard, keys))
 
-    def result(topic: str, partition: int) -> OffsetDeleteResponsePartition:
+    def result(topic: str, partition: int) -> PartitionOutcome:
         error = ErrorCode.GROUP_SUBSCRIBED_TO_TOPIC if topic in read else ErrorCode.NONE
-        return OffsetDeleteResponsePartition(partition_index=partition, error_code=error)
+        return PartitionOutcome(partition_index=partition, error_code=error)
 
     topics = [
-        OffsetDeleteResponseTopic(name=t.name, partitions=[result(t.name, p.partition_index) for p in t.partitions])
+        TopicOutcome(name=t.name, partitions=[result(t.name, p.partition_index) for p in t.partitions])
         for t in body.topics
     ]
     pending.answer(OffsetDeleteResponse(error_code=error, topics=[] if error else topics))

@@ -16,6 +16,7 @@ from brokerdemo.broker.serving.request_handlers.auto_topic_creation import creat
 from brokerdemo.broker.znodes import NO_LEADER
 from brokerdemo.common.internal_topics import OWN_TOPICS
 from brokerdemo.common.topic_partition import PartitionKey
+from brokerdemo.kafka.api import PartitionOutcome
 from brokerdemo.kafka.api.metadata import (
     ALTER_REPLICA_LOG_DIRS,
     BROKERS,
@@ -28,7 +29,6 @@ from brokerdemo.kafka.api.metadata import (
     ON_CLUSTER,
     ON_TOPIC,
     PARTITIONS_PER_RESPONSE_MAX,
-    AlterReplicaLogDirPartitionResult,
     AlterReplicaLogDirsRequest,
     AlterReplicaLogDirsResponse,
     AlterReplicaLogDirTopicResult,
@@ -305,11 +305,11 @@ def alter_replica_log_dirs(
     """
     body = request.body
     manager = apis.replica_manager
-    topics: dict[str, list[AlterReplicaLogDirPartitionResult]] = {}
+    topics: dict[str, list[PartitionOutcome]] = {}
     for directory in body.dirs:
         for topic in directory.topics:
             for number in topic.partitions:
-                result = AlterReplicaLogDirPartitionResult(partition_index=number)
+                result = PartitionOutcome(partition_index=number)
                 if os.path.normpath(directory.path) != os.path.normpath(manager.data_dir):
                     result.error_code = ErrorCode.LOG_DIR_NOT_FOUND
                 elif (topic.name, number) not in manager.replicas:

@@ -22,6 +22,7 @@ from brokerdemo.broker.serving.request_handlers.topics import create_internal_to
 from brokerdemo.broker.settings.definitions import TRANSACTION_MAX_TIMEOUT_MS
 from brokerdemo.broker.timers import wall_ms
 from brokerdemo.common.internal_topics import OFFSETS_TOPIC
+from brokerdemo.kafka.api import PartitionOutcome, TopicOutcome
 from brokerdemo.kafka.api.produce import ACKS_ALL
 from brokerdemo.kafka.api.transactions import (
     ADD_OFFSETS_TO_TXN,
@@ -55,9 +56,7 @@ from brokerdemo.kafka.api.transactions import (
     TransactionState,
     TransactionTopic,
     WritableTxnMarker,
-    WritableTxnMarkerPartitionResult,
     WritableTxnMarkerResult,
-    WritableTxnMarkerTopicResult,
     WriteTxnMarkersRequest,
     WriteTxnMarkersResponse,
 )
@@ -193,13 +192,13 @@ def write_txn_markers(
     """Append a coordinator's commit or abort markers, and respond when every in-sync replica has them."""
     body = request.body
     response = WriteTxnMarkersResponse(markers=[])
-    asked: list[tuple[WritableTxnMarker, str, WritableTxnMarkerPartitionResult]] = []
+    asked: list[tuple[WritableTxnMarker, str, PartitionOutcome]] = []
     for marker in body.markers:
         topics = []
         for topic in marker.topics:
-            partitions = [WritableTxnMarkerPartitionResult(partition_index=n) for n in topic.partition_indexes]
+            partitions = [PartitionOutcome(partition_index=n) for n in topic.partition_indexes]
             asked += [(marker, topic.name, result) for result in partitions]
-            topics.append(WritableTxnMarkerTopicResult(name=topic.name, partitions=partitions))
+            topics.append(TopicOutcome(name=topic.name, partitions=partitions))
         response.markers.append(WritableTxnMarkerResult(producer_id=marker.producer_id, topics=topics))
 
     # A marker that finds no open transaction may have reached the log of a topic that was just recreated elsewhere.
@@ -213,7 +212,7 @@ def write_txn_markers(
     ]
     outstanding = len(asked) + len(doubtful)
 
-    def acknowledge(result: WritableTxnMarkerPartitionResult, error: ErrorCode) -> None:
+    def acknowledge(result: PartitionOutcome, error: ErrorCode) -> None:
         nonlocal outstanding
         result.error_code = result.error_code or error
         outstanding -= 1
