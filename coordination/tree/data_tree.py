@@ -14,7 +14,6 @@ Invariants:
 ZooKeeper counterpart: DataTree.
 """
 
-from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
@@ -36,17 +35,13 @@ from coordination.tree.txn import (
     TxnHeader,
 )
 from coordination.tree.znode import (
-    CONTAINER,
     CONTAINER_OWNER,
-    EPHEMERAL,
-    TTL,
     AclTable,
     Node,
     OwnedNodes,
     StoredNode,
     children_of,
     dump_nodes,
-    kind_of,
     load_nodes,
     owner_of_ttl,
     wrap32,
@@ -391,24 +386,6 @@ class DataTree:
         if CONFIG_PATH not in self.nodes:  # the snapshot of a server older than 3.5
             self._create_config()
         self.data_bytes += self.quota_usage.loaded()
-
-    def check_invariants(self) -> None:
-        """Assert that the child lists, the owner tables and the ACL reference counts match the znodes."""
-        for path, node in self.nodes.items():
-            if path != "/":
-                slash = path.rfind("/")
-                siblings = self.nodes[path[:slash] or "/"].children
-                assert siblings is not None
-                assert path[slash + 1 :] in siblings
-            for name in node.children or ():
-                assert (f"/{name}" if path == "/" else f"{path}/{name}") in self.nodes
-            kind = kind_of(node.owner)
-            assert (path in self.ephemerals.get(node.owner, {})) == (kind == EPHEMERAL)
-            assert (path in self.containers) == (kind == CONTAINER)
-            assert (path in self.ttls) == (kind == TTL)
-        uses = Counter(node.acl for node in self.nodes.values() if node.acl is not OPEN_ACL)
-        assert self.acls.uses() == uses
-        assert sum(map(len, self.ephemerals.values())) <= len(self.nodes)
 
 
 def _error_code(body: TxnBody) -> int:

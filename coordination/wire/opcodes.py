@@ -37,12 +37,6 @@ CREATE_SESSION = -10  # only in logs and between servers
 CLOSE_SESSION = -11
 ERROR = -1  # only in logs and between servers
 
-NAMES = {
-    value: name.lower().replace("_", " ")
-    for name, value in list(globals().items())
-    if name.isupper() and isinstance(value, int)
-}
-
 # flags of create
 PERSISTENT = 0
 EPHEMERAL = 1

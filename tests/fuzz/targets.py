@@ -32,6 +32,7 @@ from coordination.wire.records import ConnectRequest, decode_connect_request
 from coordination.wire.replies import frame
 from coordination.wire.requests import Exists, Ping, Sync
 from coordination.wire.server_connection import BROKEN, DECODERS, WORD, FourLetterWord, ServerConnection, Violation
+from tests.coordination.tree.invariants import check_invariants
 
 LIMIT_BYTES = 4096
 HELLO = frame(ConnectRequest(0, 0, 10_000, 0, bytes(16), read_only=False).encode())
@@ -114,7 +115,7 @@ def machine(data: bytes) -> None:
     pipeline.tick()
     _process_outputs(pipeline, log)
     assert len(pipeline.sessions) == 0
-    pipeline.tree.check_invariants()
+    check_invariants(pipeline.tree)
     again = Pipeline(Settings(), 1)
     for payload in log:
         again.replay(payload)

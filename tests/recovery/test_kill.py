@@ -32,6 +32,7 @@ from coordination.wire.client_connection import ClientConnection, Event, Reply
 from coordination.wire.records import OPEN_ACL, ConnectRequest, ConnectResponse
 from coordination.wire.requests import CloseSession, CreateTtl, GetData, Multi, Request
 from tests.coordination.forked_server import ForkedServer
+from tests.coordination.tree.invariants import check_invariants
 
 KILLS = int(os.environ.get("RECOVERY_KILLS", "8"))
 SEED = int(os.environ.get("RECOVERY_SEED", "0")) or random.SystemRandom().randrange(1, 1 << 32)
@@ -164,7 +165,7 @@ class History:
             assert logged.get(zxid) == path, f"{path}, acknowledged with zxid 0x{zxid:x}, is not in the log"
         store.close()
         shutil.rmtree(scratch)
-        tree.check_invariants()
+        check_invariants(tree)
         for zxid, path in self.path_of.items():
             assert tree.nodes[path].czxid == zxid
         beside = {path.removesuffix(BESIDE) for path in tree.nodes if path.endswith(BESIDE)}

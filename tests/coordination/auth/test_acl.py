@@ -3,6 +3,7 @@
 import ipaddress
 import itertools
 import time
+from itertools import takewhile
 
 import pytest
 from hypothesis import assume, given
@@ -39,18 +40,22 @@ ALICE = Identity("digest", "alice:hash")
 SASL = Identity("sasl", "bob")
 SUPER = Identity("super", "")
 
+# The opcodes are the constants before the flags of create.
+_CONSTANTS = ((name, value) for name, value in vars(opcodes).items() if name.isupper())
+OPCODE_NAMES = {value: name for name, value in takewhile(lambda each: each[0] != "PERSISTENT", _CONSTANTS)}
 
-@pytest.mark.parametrize("opcode", sorted(opcodes.NAMES))
+
+@pytest.mark.parametrize("opcode", sorted(OPCODE_NAMES))
 def test_every_opcode_has_an_entry(opcode: int) -> None:
     """A new opcode must not be served without a decision about its permissions (CVE-2026-79993)."""
-    assert opcode in REQUIRED, f"add {opcodes.NAMES[opcode]} ({opcode}) to required_permissions.REQUIRED"
+    assert opcode in REQUIRED, f"add {OPCODE_NAMES[opcode]} ({opcode}) to required_permissions.REQUIRED"
     assert (REQUIRED[opcode].whose in (REJECTED, PART)) == (opcode not in DECODERS), (
         "what no client may ask has no decoder"
     )
 
 
 def test_no_entry_without_an_opcode() -> None:
-    assert set(REQUIRED) == set(opcodes.NAMES)
+    assert set(REQUIRED) == set(OPCODE_NAMES)
 
 
 @pytest.mark.parametrize(

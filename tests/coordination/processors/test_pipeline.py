@@ -9,6 +9,7 @@ from coordination.wire.jute import put_strings
 from coordination.wire.records import OPEN_ACL, Acl, ConnectRequest, decode_connect_response
 from coordination.wire.replies import ReplyHeader, WatcherEvent, frame
 from coordination.wire.requests import encode
+from tests.coordination.tree.invariants import check_invariants
 
 from .conftest import Machine, create, xids
 
@@ -133,7 +134,7 @@ def test_a_multi_is_atomic(machine: Machine) -> None:
     )
     assert [each.header.err for each in answers] == [0, 0, 0]
     assert "/a" not in machine.pipeline.tree.nodes
-    machine.pipeline.tree.check_invariants()
+    check_invariants(machine.pipeline.tree)
 
 
 def test_sequence_numbers_are_never_reused(machine: Machine) -> None:

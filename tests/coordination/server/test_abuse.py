@@ -27,6 +27,7 @@ from coordination.tree.txn import CreateTxn, DeleteTxn, TxnHeader
 from coordination.wire import opcodes, requests
 from coordination.wire.records import OPEN_ACL, ConnectRequest
 from coordination.wire.replies import WatcherEvent, frame
+from tests.coordination.tree.invariants import check_invariants
 
 from .conftest import assert_unharmed, create, plain, rss_bytes, server_log, to_the_end
 
@@ -306,4 +307,4 @@ def test_a_deep_subtree_of_a_fuzzy_snapshot_is_dropped_without_recursion() -> No
     assert tree.descendants("/a") == 3000
     tree.apply(TxnHeader(0, 0, 5000, 0, opcodes.DELETE), DeleteTxn("/a"), [])
     assert [path for path in tree.nodes if path.startswith("/a")] == []
-    tree.check_invariants()
+    check_invariants(tree)

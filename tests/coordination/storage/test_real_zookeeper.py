@@ -31,6 +31,7 @@ from coordination.tree.txn import (
 )
 from coordination.wire import opcodes
 from coordination.wire.records import OPEN_ACL, READ_ACL, STAT, Acl
+from tests.coordination.tree.invariants import check_invariants
 
 pytestmark = [pytest.mark.peers, pytest.mark.timeout(300)]
 JAVA_TIMEOUT_S = 60
@@ -258,7 +259,7 @@ def test_we_read_every_file_that_zookeeper_wrote(
         for zxid, payload in payloads:
             if zxid > snapshot.zxid:
                 tree.apply(*txn.decode_entry(payload)[:2], [])
-        tree.check_invariants()
+        check_invariants(tree)
         mine = shape(tree)
         assert without_protected(mine) == without_protected(seen), path.name
 

@@ -27,6 +27,7 @@ from coordination.tree.txn import CloseSessionTxn, CreateTxn, DeleteTxn, SetAclT
 from coordination.wire import opcodes
 from coordination.wire.records import OPEN_ACL, READ_ACL, Acl
 from tests.coordination.storage.conftest import overwrite
+from tests.coordination.tree.invariants import check_invariants
 from tests.example_counts import at_most
 
 pytestmark = pytest.mark.usefixtures("no_syncs")
@@ -328,7 +329,7 @@ class Server:
 
 def everything(tree: DataTree) -> tuple[list[Any], dict[int, set[str]]]:
     """Return the tree's full state for comparison, with ACLs in place of their numbers, which differ between trees."""
-    tree.check_invariants()
+    check_invariants(tree)
     acls = tree.acl_table()
     nodes = sorted((path, data, acls.get(number, OPEN_ACL), stat) for path, data, number, stat in tree.dump())
     return nodes, {owner: set(paths) for owner, paths in tree.ephemerals.items() if paths}

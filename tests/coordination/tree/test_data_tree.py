@@ -26,6 +26,7 @@ from coordination.wire import opcodes
 from coordination.wire.opcodes import EVENT_DELETED
 from coordination.wire.records import OPEN_ACL, STAT, Acl, Stat
 from coordination.wire.requests import CheckVersion, Create, Delete, Multi, SetData, WriteOperation
+from tests.coordination.tree.invariants import check_invariants
 from tests.example_counts import at_most
 
 from .conftest import Server
@@ -160,7 +161,7 @@ class TreeAgainstADict(RuleBasedStateMachine):
 
     @invariant()
     def once_all_is_applied_both_are_the_same(self) -> None:
-        self.tree.check_invariants()
+        check_invariants(self.tree)
         if self.server.proposals.outstanding:
             return
         changes = self.server.proposals.changes
@@ -253,7 +254,7 @@ def test_applying_a_txn_twice_changes_nothing() -> None:
     for header, body in server.txns[2:]:
         tree.apply(header, body, [])
     assert {path: node.stat for path, node in tree.nodes.items()} == before
-    tree.check_invariants()
+    check_invariants(tree)
 
 
 def test_owners() -> None:
@@ -326,7 +327,7 @@ def test_the_end_of_a_session_over_a_fuzzy_snapshot() -> None:
     assert {(change.type, change.parent_acl) for change in changes} == {(EVENT_DELETED, tree.nodes["/a"].acl)}
     assert tree.ephemerals == {}
     assert tree.nodes["/a"].pzxid == 9
-    tree.check_invariants()
+    check_invariants(tree)
 
 
 def test_a_znode_without_its_acl_in_a_fuzzy_snapshot_permits_nothing() -> None:
@@ -334,9 +335,9 @@ def test_a_znode_without_its_acl_in_a_fuzzy_snapshot_permits_nothing() -> None:
     stat, root = (7, 7, 1, 1, 0, 0, 0, 0, 7), (0,) * 9
     tree = DataTree()
     tree.load({}, [("/", b"", -1, root), ("/zookeeper", b"", -1, root), ("/late", b"v", 4, stat)], 5)
-    tree.check_invariants()
+    check_invariants(tree)
     access = AuthSettings().access_control()
     assert not access.allows(tree.get("/late").acl, 31, (Identity("digest", "me:x"),))
     tree.replay(TxnHeader(11, 1, 7, 1, opcodes.CREATE), CreateTxn("/late", b"v", mine, False, 1))
     assert tree.get("/late").acl == mine
-    tree.check_invariants()
+    check_invariants(tree)

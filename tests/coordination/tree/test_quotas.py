@@ -16,6 +16,7 @@ from coordination.wire import opcodes, requests
 from coordination.wire.records import OPEN_ACL, STAT_BYTES, get_stat
 from coordination.wire.requests import Create, Delete, Multi, SetData
 from tests.coordination.processors.conftest import Machine
+from tests.coordination.tree.invariants import check_invariants
 from tests.example_counts import at_most
 
 from .conftest import Server
@@ -266,7 +267,7 @@ def test_usage_is_always_that_of_the_subtree(steps: list[tuple[str, str, bytes]]
         path: node.data for path, node in server.tree.nodes.items()
     }
     assert loaded.limited == server.tree.limited
-    loaded.check_invariants()
+    check_invariants(loaded)
 
 
 @pytest.mark.parametrize(("limits", "sums"), [(None, b""), (b"nonsense", b""), (b"count=9", None), (b"count=9", b"x")])

@@ -5,6 +5,7 @@ from coordination.tree.txn import CloseSessionTxn, CreateTxn, DeleteTxn, SetAclT
 from coordination.tree.znode import OPEN_ACL_NUMBER, AclTable
 from coordination.wire import opcodes
 from coordination.wire.records import OPEN_ACL, Acl
+from tests.coordination.tree.invariants import check_invariants
 
 SESSION = 0x10
 
@@ -16,7 +17,7 @@ def acl(number: int) -> tuple[Acl, ...]:
 class Tree(DataTree):
     def do(self, body: TxnBody, type_: int = opcodes.CREATE) -> None:
         self.apply(TxnHeader(SESSION, 1, self.last_zxid + 1, 1, type_), body, [])
-        self.check_invariants()
+        check_invariants(self)
 
 
 def test_numbers_are_unique() -> None:
@@ -65,6 +66,6 @@ def test_unused_acls_of_a_snapshot_are_not_loaded() -> None:
     other = Tree()
     other.do(CreateTxn("/gone", b"", acl(9), ephemeral=False, parent_cversion=1))
     other.load({**tree.acl_table(), 77: acl(7)}, list(tree.dump()), tree.last_zxid)
-    other.check_invariants()
+    check_invariants(other)
     assert set(map(tuple, other.acl_table().values())) == set(map(tuple, tree.acl_table().values()))
     assert other.data_bytes == tree.data_bytes
