@@ -85,6 +85,11 @@ class ConfigError(Exception):
         return f"{place}: {message}" if place else message
 
 
+def items_of(text: str) -> tuple[str, ...]:
+    """Return the items of a comma-separated list."""
+    return tuple(each.strip() for each in text.split(",") if each.strip())
+
+
 class ConfigReader:
     """Reads typed values from a mapping of settings. Every method raises `ConfigError` for an invalid value.
 
@@ -147,7 +152,7 @@ class ConfigReader:
 
     def names(self, key: str) -> tuple[str, ...]:
         """Return the items of a comma-separated list."""
-        return tuple(each.strip() for each in self.text(key, "").split(",") if each.strip())
+        return items_of(self.text(key, ""))
 
     def level(self, key: str, default: str) -> str:
         raw = self.text(key, default)

@@ -18,6 +18,7 @@ lazy from tempfile import NamedTemporaryFile
 
 lazy from cryptography.hazmat.primitives.serialization import BestAvailableEncryption, Encoding, PrivateFormat, pkcs12
 
+from coordination.properties import items_of
 from coordination.secret import Secret
 from coordination.text_files import TextFileError, read_bytes, without_bom
 
@@ -100,7 +101,7 @@ def settings_from(values: Mapping[str, str]) -> TlsSettings:
     if client_auth not in _VERIFY:
         raise TlsError(f"ssl.clientAuth={client_auth}: use one of {', '.join(_VERIFY)}")
     key = "ssl.enabledProtocols" if values.get("ssl.enabledProtocols") else "ssl.protocol"
-    protocols = _list(values.get(key, ""))
+    protocols = items_of(values.get(key, ""))
     unsupported = [each for each in protocols if each not in _VERSIONS]
     if unsupported:
         raise TlsError(f"{key}: {', '.join(unsupported)} is not supported. Use {' or '.join(_VERSIONS)} or both")
@@ -117,7 +118,7 @@ def settings_from(values: Mapping[str, str]) -> TlsSettings:
         verify_host=verify_host,
         verify_client_host=verify_host and _true(values, "ssl.clientHostnameVerification", "false"),
         protocols=protocols or (tuple(_VERSIONS) if values.get("ssl.ciphersuites") else DEFAULT_PROTOCOLS),
-        ciphers=_list(values.get("ssl.ciphersuites", "")),
+        ciphers=items_of(values.get("ssl.ciphersuites", "")),
     )
 
 
@@ -126,10 +127,6 @@ def _true(values: Mapping[str, str], key: str, default: str) -> bool:
     if text not in ("true", "false"):
         raise TlsError(f"{key}={values[key]} is neither true nor false. Correct it, or leave the line out")
     return text == "true"
-
-
-def _list(text: str) -> tuple[str, ...]:
-    return tuple(each.strip() for each in text.split(",") if each.strip())
 
 
 def _path(values: Mapping[str, str], key: str) -> Path | None:

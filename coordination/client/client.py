@@ -7,7 +7,7 @@ next server of the connect string.
 import ssl
 import sys
 import time
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager, suppress
 from functools import partial
 from typing import Any
@@ -36,7 +36,6 @@ from coordination.client.watches import TreeWatch, WatchStream
 from coordination.errors import (
     BadArgumentsError,
     ConnectionClosedError,
-    CoordinationError,
     KeeperError,
     NoAuthError,
     NodeExistsError,
@@ -44,7 +43,7 @@ from coordination.errors import (
     SessionExpiredError,
     UnimplementedError,
 )
-from coordination.exception_groups import leaves
+from coordination.exception_groups import first_leaf, leaves
 from coordination.secret import Secret
 from coordination.wire.opcodes import ANY_VERSION, CONTAINER, PERSISTENT_SEQUENTIAL
 from coordination.wire.records import Stat
@@ -384,23 +383,14 @@ class Client:
 
     async def _get_each(self, znode_paths: Sequence[str]) -> list[tuple[bytes, Stat] | None]:
         """Do the work of `get_many` with concurrent single reads."""
-        items: dict[str, tuple[bytes, Stat]] = {}
-        errors: list[CoordinationError] = []
 
-        async def read(path: str) -> None:
+        async def read(path: str) -> tuple[bytes, Stat] | None:
             try:
-                items[path] = await self.get(path)
+                return await self.get(path)
             except NoNodeError:
-                pass
-            except CoordinationError as error:
-                errors.append(error)  # raised below, so that it is not wrapped in an exception group
+                return None
 
-        async with trio.open_nursery() as nursery:
-            for path in znode_paths:
-                nursery.start_soon(read, path)
-        if errors:
-            raise errors[0]
-        return [items.get(path) for path in znode_paths]
+        return [item for _, item in await all_at_once(read, znode_paths)]
 
     async def exists(self, path: str) -> Stat | None:
         """Return a znode's Stat, or None if it does not exist."""
@@ -709,3 +699,30 @@ def _lost_session() -> object:
         if isinstance(error, SessionExpiredError) and error.session is not None:
             return error.session
     return None
+
+
+# The maximum number of reads that `all_at_once` has in flight.
+READS_AT_ONCE = 500
+
+
+async def all_at_once[T](read: Callable[[str], Awaitable[T]], wanted: Sequence[str]) -> list[tuple[str, T]]:
+    """Call `read` concurrently for every path, and return (path, result) pairs in order. Raise the first error."""
+    results: dict[str, T] = {}
+    errors: list[Exception] = []
+
+    async def add(path: str) -> None:
+        try:
+            results[path] = await read(path)
+        except Exception as error:
+            errors.append(error)
+
+    for start in range(0, len(wanted), READS_AT_ONCE):
+        try:
+            async with trio.open_nursery() as nursery:
+                for path in wanted[start : start + READS_AT_ONCE]:
+                    nursery.start_soon(add, path)
+        except BaseExceptionGroup as group:
+            raise first_leaf(group) from None
+        if errors:
+            raise errors[0]
+    return [(path, results[path]) for path in wanted]

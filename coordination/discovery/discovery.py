@@ -15,13 +15,13 @@ from typing import NamedTuple, Protocol
 import trio
 
 from coordination import paths
-from coordination.client.client import Client
+from coordination.client.client import Client, all_at_once
 from coordination.client.connection_state import Changes, ConnectionState
 from coordination.client.exactly_once import uninterrupted
 from coordination.client.operations import Set
 from coordination.discovery.instance import ServiceInstance, ServiceType, decode, encode
 from coordination.errors import BadVersionError, NoAuthError, NoNodeError, NotEmptyError, SessionExpiredError
-from coordination.recipes.base import Block, OwnZnode, all_at_once, background_task, children_of, in_each_session
+from coordination.recipes.base import Block, OwnZnode, background_task, children_of, in_each_session
 from coordination.recipes.cache import CacheView, Change, ChildrenCache, Kind
 
 BASE_PATH = "/services"

@@ -28,6 +28,7 @@ from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
 
 from coordination.client.client import Client
+from coordination.connect_string import host_and_port
 from coordination.discovery.discovery import BASE_PATH, ServiceDiscovery
 from coordination.discovery.instance import ServiceInstance, check_json, check_ports, encode, fields_of, from_fields
 from coordination.errors import BadArgumentsError, ConnectionLossError, NoAuthError, SessionExpiredError
@@ -198,7 +199,7 @@ async def serve(
     """
     config = Config()
     listener = socket.create_server((host, port), family=socket.AF_INET6 if ":" in host else socket.AF_INET)
-    url = f"http://{f'[{host}]' if ':' in host else host}:{listener.getsockname()[1]}"
+    url = f"http://{host_and_port(host, listener.getsockname()[1])}"
     config.bind = [f"fd://{listener.detach()}"]
     config.accesslog = config.errorlog = None
     config.graceful_timeout = 0.0

@@ -16,11 +16,9 @@ from typing import Any
 
 from coordination.processors.connection import Connection, Responses
 from coordination.processors.proposals import Proposal, Proposals
-from coordination.processors.session_tracker import java_hex
 from coordination.tree.txn import CloseSessionTxn, ErrorTxn, MultiTxn
 from coordination.wire import opcodes, requests
-from coordination.wire.opcodes import PERM_ADMIN, PERM_CREATE, PERM_DELETE, PERM_READ, PERM_WRITE
-from coordination.wire.records import Acl
+from coordination.wire.records import java_hex
 
 AUDIT = "audit"
 SUCCESS, FAILURE, INVOKED = "success", "failure", "invoked"
@@ -47,8 +45,6 @@ _CREATE_MODES = (
     "persistent_with_ttl",
     "persistent_sequential_with_ttl",
 )
-# In the order in which ZooKeeper prints them.
-_PERMISSIONS = {"c": PERM_CREATE, "d": PERM_DELETE, "r": PERM_READ, "w": PERM_WRITE, "a": PERM_ADMIN}
 
 type Line = dict[str, Any]
 
@@ -115,15 +111,8 @@ def _znode(request: Any, body: Any, *, in_multi: bool = False) -> Line:
     if isinstance(request, (requests.Create, requests.CreateTtl)) and 0 <= request.flags < len(_CREATE_MODES):
         fields["znode_type"] = _CREATE_MODES[request.flags]
     if isinstance(request, requests.SetAcl) and not in_multi:
-        fields["acl"] = "".join(map(_acl_text, request.acl or ()))
+        fields["acl"] = "".join(each.masked().text() for each in request.acl or ())
     return fields
-
-
-def _acl_text(acl: Acl) -> str:
-    name = acl.id or ""
-    if acl.scheme == "digest":
-        name = name.partition(":")[0] + ":x"
-    return f"{acl.scheme}:{name}:" + "".join(letter for letter, bit in _PERMISSIONS.items() if acl.perms & bit)
 
 
 def _line(operation: str, result: str, *, session_id: int | None = None, **fields: Any) -> Line:

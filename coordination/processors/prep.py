@@ -79,12 +79,6 @@ type Decider = Callable[[Any, int, int, Identities], TxnBody]
 """A function that turns a request into a txn body, given the request, session id, zxid and client identities."""
 
 _EPHEMERAL_FLAGS = (opcodes.EPHEMERAL, opcodes.EPHEMERAL_SEQUENTIAL)
-_SEQUENTIAL_FLAGS = (
-    opcodes.PERSISTENT_SEQUENTIAL,
-    opcodes.EPHEMERAL_SEQUENTIAL,
-    opcodes.PERSISTENT_SEQUENTIAL_WITH_TTL,
-)
-_TTL_FLAGS = (opcodes.PERSISTENT_WITH_TTL, opcodes.PERSISTENT_SEQUENTIAL_WITH_TTL)
 
 
 class Prep:
@@ -160,7 +154,7 @@ class Prep:
         path, flags = request.path, request.flags
         if not 0 <= flags <= opcodes.PERSISTENT_SEQUENTIAL_WITH_TTL:
             raise BadArgumentsError(path, f"{flags} is not a create mode")
-        with_ttl = flags in _TTL_FLAGS
+        with_ttl = flags in opcodes.TTL_FLAGS
         if with_ttl and not self._settings.extended_types:
             raise UnimplementedError(path, "TTL znodes need extendedTypesEnabled")
         if with_ttl != (request.opcode == opcodes.CREATE_TTL) or (with_ttl and not 0 < request.ttl_ms <= TTL_MS_MAX):
@@ -172,7 +166,7 @@ class Prep:
         acl = OPEN_ACL if request.acl is OPEN_ACL else self._expand(request.acl, identities, path, zxid)
         parent = self._changes.get(parent_path)
         self._access.check(parent.acl, PERM_CREATE, identities, path)
-        if flags in _SEQUENTIAL_FLAGS:
+        if flags in opcodes.SEQUENTIAL_FLAGS:
             path = with_sequence(path, parent.creations)
         validate(path)
         if self._changes.find(path) is not None:

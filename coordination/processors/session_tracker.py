@@ -219,11 +219,6 @@ def first_session_id(wall_ms: int, server_id: int = 0) -> int:
     return id_ - (1 << 64) if id_ >> 63 else id_  # a Java long is signed
 
 
-def java_hex(number: int) -> str:
-    """Format a session id or a zxid as ZooKeeper does: in hexadecimal, with a negative number shown as unsigned."""
-    return f"0x{number & _MASK64:x}"
-
-
 def password_of(session_id: int) -> bytes:
     """Return a session's password as ZooKeeperServer derives it: 16 bytes of java.util.Random, seeded with the id."""
     state = ((session_id ^ _PASSWORD_SEED) ^ _JAVA_MULTIPLIER) & _MASK48

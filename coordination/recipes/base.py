@@ -17,7 +17,7 @@ from typing import NamedTuple, Self
 import trio
 
 from coordination import paths
-from coordination.client.client import Client
+from coordination.client.client import Client, all_at_once
 from coordination.client.connection_state import ConnectionState
 from coordination.client.exactly_once import (
     Executed,
@@ -36,7 +36,7 @@ from coordination.errors import (
     NotConnectedError,
     SessionExpiredError,
 )
-from coordination.exception_groups import first_leaf, leaves
+from coordination.exception_groups import leaves
 
 _NUMBERED = re.compile(rf".*[0-9]{{{paths.SEQUENCE_DIGITS}}}", re.DOTALL)
 _digits_of = itemgetter(slice(-paths.SEQUENCE_DIGITS, None))
@@ -140,10 +140,6 @@ def move_on_in_outage(zk: Client, deadline_s: float) -> Iterator[None]:
         timer.cancel()
 
 
-# The maximum number of reads that `all_at_once` has in flight.
-READS_AT_ONCE = 500
-
-
 async def children_of(zk: Client, path: str) -> list[str]:
     """Return the names of a znode's children, or an empty list if the znode does not exist."""
     try:
@@ -168,29 +164,6 @@ async def values_below(zk: Client, directory: str, names: Iterable[str]) -> dict
 
     values = await all_at_once(read, [paths.join(directory, name) for name in names])
     return {paths.name_of(path): value for path, value in values if value is not None}
-
-
-async def all_at_once[T](read: Callable[[str], Awaitable[T]], wanted: list[str]) -> list[tuple[str, T]]:
-    """Call `read` concurrently for every path, and return (path, result) pairs in order. Raise the first error."""
-    results: dict[str, T] = {}
-    errors: list[Exception] = []
-
-    async def add(path: str) -> None:
-        try:
-            results[path] = await read(path)
-        except Exception as error:
-            errors.append(error)
-
-    for start in range(0, len(wanted), READS_AT_ONCE):
-        try:
-            async with trio.open_nursery() as nursery:
-                for path in wanted[start : start + READS_AT_ONCE]:
-                    nursery.start_soon(add, path)
-        except BaseExceptionGroup as group:
-            raise first_leaf(group) from None
-        if errors:
-            raise errors[0]
-    return [(path, results[path]) for path in wanted]
 
 
 @dataclass(frozen=True)

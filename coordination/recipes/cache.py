@@ -17,10 +17,10 @@ from typing import NamedTuple
 import trio
 
 from coordination import paths
-from coordination.client.client import Client
+from coordination.client.client import Client, all_at_once
 from coordination.client.connection_state import Changes, Publisher
 from coordination.errors import NoAuthError, NoNodeError
-from coordination.recipes.base import Block, all_at_once, background_task, in_each_session
+from coordination.recipes.base import Block, background_task, in_each_session
 from coordination.wire.records import Stat
 
 

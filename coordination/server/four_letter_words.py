@@ -10,9 +10,9 @@ import time
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final
 
-from coordination.processors.session_tracker import java_hex
 from coordination.server.server_metrics import monitor
 from coordination.server.server_stats import VERSION_LINE, ServerStats
+from coordination.wire.records import java_hex
 from coordination.wire.server_connection import FourLetterWord
 from coordination.zab.leader_election import ServerState
 from coordination.zab.quorum_peer import QuorumPeer

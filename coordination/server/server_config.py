@@ -26,6 +26,7 @@ from coordination.properties import (
     JAVA_INT_MAX,
     ConfigError,
     ConfigReader,
+    items_of,
 )
 from coordination.server.admin_config import (
     AdminSettings,
@@ -320,7 +321,7 @@ def _words(text: str, *, read_only_mode: bool) -> frozenset[str]:
     As in FourLetterCommands.isEnabled, `srvr` is always allowed, because zkServer.sh uses it. `isro` is allowed if
     read-only mode is enabled, because clients use it to find a writable server.
     """
-    names = ["srvr", *(["isro"] if read_only_mode else []), *(each.strip() for each in text.split(",") if each.strip())]
+    names = ["srvr", *(["isro"] if read_only_mode else []), *items_of(text)]
     if any(name in ("*", "all") for name in names):
         return ALL_WORDS
     return frozenset(names)

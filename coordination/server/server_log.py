@@ -24,9 +24,9 @@ from pathlib import Path
 from typing import Any, NamedTuple, TextIO
 
 from coordination.processors.audit import AUDIT
-from coordination.processors.session_tracker import java_hex
 from coordination.properties import ConfigError
 from coordination.server.admin_config import AuditSettings, LogSettings
+from coordination.wire.records import java_hex
 lazy from coordination.server.log_file import LogFile
 
 LEVELS = ("debug", "info", "warning", "error", "off")

@@ -29,9 +29,9 @@ from coordination.storage.txn_log import VERSION_DIRECTORY
 from coordination.tools import log_scan
 from coordination.tools.commands import Exit, Parser, fail, run_on_files
 from coordination.tools.log_scan import DigestCheck, LogReport
-from coordination.tools.shell import zkcli_texts
 from coordination.tools.txn_text import Show, paths_of, txn_json, txn_line
 from coordination.tree import txn
+from coordination.wire.records import java_hex
 
 ZXID_MAX = (1 << 63) - 1
 _EPILOG = """\
@@ -133,11 +133,7 @@ def _dump_one(payload: bytes, session: int | None, options: Namespace, show: Sho
         header, body, digest = txn.decode_entry(payload)
     except RemoteProtocolError as error:
         zxid = int.from_bytes(payload[12:20], "big")
-        print(
-            json.dumps({"zxid": zkcli_texts.hex_of(zxid), "error": str(error)})
-            if options.json
-            else f"zxid {zxid:#x} {error}"
-        )
+        print(json.dumps({"zxid": java_hex(zxid), "error": str(error)}) if options.json else f"zxid {zxid:#x} {error}")
         return 1
     if session is not None and header.client_id & 0xFFFFFFFFFFFFFFFF != session & 0xFFFFFFFFFFFFFFFF:
         return 0
@@ -354,7 +350,7 @@ class _Plan:
 
     def fields(self) -> dict[str, object]:
         return {
-            "after": zkcli_texts.hex_of(self.after),
+            "after": java_hex(self.after),
             "txns": self.txns,
             "cut": str(self.cut) if self.cut else None,
             "cut_at": self.cut_at,

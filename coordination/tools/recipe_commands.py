@@ -166,6 +166,11 @@ def add_command(parser: argparse.ArgumentParser, what: str) -> None:
     parser.add_argument("command", nargs="*", metavar="-- COMMAND", help=what)
 
 
+def _add_timeout(parser: argparse.ArgumentParser, what: str) -> None:
+    text = f"{what} (default: no limit)"
+    parser.add_argument("--timeout", type=seconds, default=math.inf, metavar="DURATION", help=text)
+
+
 def has_path(positionals: list[str]) -> bool:
     return len(positionals) == 1
 
@@ -198,13 +203,7 @@ exit codes: the command's exit code, or 1 timed out, 2 usage error, 5 server unr
 def lock(argv: list[str]) -> int:
     """Run `coordination lock PATH -- COMMAND`, which holds a lock while the command runs, like flock(1)."""
     parser = new_parser("lock", "Run a command while holding a distributed lock.", _LOCK)
-    parser.add_argument(
-        "--timeout",
-        type=seconds,
-        default=math.inf,
-        metavar="DURATION",
-        help="how long to wait for the lock; 0s fails at once if it is held (default: no limit)",
-    )
+    _add_timeout(parser, "how long to wait for the lock; 0s fails at once if it is held")
     parser.add_argument("path", metavar="PATH", help="znode of the lock; created if missing")
     add_command(parser, "command to run")
     options = parser.parse_in_any_order(argv, command_follows=has_path)
@@ -315,13 +314,7 @@ async def take_within(zk: coordination.Client, queue: Queue, timeout_s: float) -
 def queue(argv: list[str]) -> int:
     """Run `coordination queue put|take|peek|ls PATH`."""
     parser = new_parser("queue", "Use a distributed FIFO queue. Each item is delivered to one consumer.", _QUEUE)
-    parser.add_argument(
-        "--timeout",
-        type=seconds,
-        default=math.inf,
-        metavar="DURATION",
-        help="how long 'take' waits for an item (default: no limit)",
-    )
+    _add_timeout(parser, "how long 'take' waits for an item")
     parser.add_argument(
         "action",
         choices=("put", "take", "peek", "ls"),

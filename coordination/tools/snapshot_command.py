@@ -28,7 +28,7 @@ from coordination.tools.shell import zkcli_texts
 from coordination.tools.txn_text import Show, acl_text, masked
 from coordination.tree import znode
 from coordination.tree.tree_digest import ZxidDigest
-from coordination.wire.records import OPEN_ACL, Acl, Stat
+from coordination.wire.records import OPEN_ACL, Acl, Stat, java_hex
 
 _EPILOG = """\
 commands:
@@ -132,7 +132,7 @@ def _dump(options: Namespace) -> int:
             return Exit.OK
         print("----\nSession Details (sid, timeout, ephemeralCount):")
         for session, timeout_ms in sorted(snapshot.sessions.items()):
-            print(f"{zkcli_texts.hex_of(session)}, {timeout_ms}, {owners[session]}")
+            print(f"{java_hex(session)}, {timeout_ms}, {owners[session]}")
         if snapshot.digest is not None:
             digest = ZxidDigest(*snapshot.digest)
             print(f"----\nTarget zxid digest is: {digest.zxid:x}, {digest.signed}")

@@ -23,7 +23,7 @@ from coordination.tree.txn import (
     TxnHeader,
 )
 from coordination.wire import opcodes
-from coordination.wire.records import Acl
+from coordination.wire.records import Acl, java_hex
 
 DATA_SHOWN_CHARS = 60
 
@@ -65,18 +65,18 @@ def time_text(ms: int) -> str:
 def txn_line(header: TxnHeader, body: TxnBody, show: Show, digest: TxnDigest | None = None) -> str:
     """Format a txn as one line with its time, session, cxid, zxid, operation, fields and tree digest."""
     kind = OPERATIONS.get(header.type, f"type {header.type}")
-    session_id = zkcli_texts.hex_of(header.client_id)
+    session_id = java_hex(header.client_id)
     head = f"{time_text(header.time_ms)} session {session_id} cxid 0x{header.cxid & 0xFFFFFFFF:x}"
-    line = f"{head} zxid {zkcli_texts.hex_of(header.zxid)} {kind} {_body_text(body, show)}".rstrip()
+    line = f"{head} zxid {java_hex(header.zxid)} {kind} {_body_text(body, show)}".rstrip()
     return line if digest is None else f"{line} digest {digest.version},{digest.digest}"
 
 
 def txn_json(header: TxnHeader, body: TxnBody, show: Show, digest: TxnDigest | None = None) -> dict[str, object]:
     digest_field = {} if digest is None else {"digest": {"version": digest.version, "digest": digest.digest}}
     return {
-        "zxid": zkcli_texts.hex_of(header.zxid),
+        "zxid": java_hex(header.zxid),
         "time_ms": header.time_ms,
-        "session": zkcli_texts.hex_of(header.client_id),
+        "session": java_hex(header.client_id),
         "cxid": header.cxid,
         "type": OPERATIONS.get(header.type, str(header.type)),
         **_body_json(body, show),
@@ -109,17 +109,12 @@ def data_text(data: bytes | None, show: Show) -> str:
 
 def masked(acl: tuple[Acl, ...], show: Show) -> tuple[Acl, ...]:
     """Return `acl` with the hashes of its digest entries replaced by `x`, unless `show.digests` is set."""
-    if show.digests:
-        return acl
-    return tuple(
-        Acl(each.perms, each.scheme, f"{each.id.partition(':')[0]}:x") if each.scheme == "digest" else each
-        for each in acl
-    )
+    return acl if show.digests else tuple(each.masked() for each in acl)
 
 
 def acl_text(acl: tuple[Acl, ...], show: Show) -> str:
     acl = masked(acl, show)
-    return ",".join(f"{each.scheme}:{each.id}:{zkcli_texts.perms_text(each.perms)}" for each in acl)
+    return ",".join(each.text() for each in acl)
 
 
 def _multi_text(parts: list[tuple[int, TxnBody]], show: Show) -> str:

@@ -30,7 +30,7 @@ from coordination.wire.jute import (
     truncated,
     unpack_int,
 )
-from coordination.wire.opcodes import PERM_ALL
+from coordination.wire.opcodes import PERM_ALL, PERM_OF_LETTER
 
 STAT = Struct(">qqqqiiiqiiq")
 STAT_BYTES = STAT.size
@@ -74,6 +74,11 @@ def get_stat(buf: bytes, pos: int, end: int) -> tuple[Stat, int]:
     return Stat(*STAT.unpack_from(buf, pos)), pos + STAT_BYTES
 
 
+def java_hex(number: int) -> str:
+    """Format a session id or a zxid as ZooKeeper does: in hexadecimal, with a negative number shown as unsigned."""
+    return f"0x{number & 0xFFFFFFFFFFFFFFFF:x}"
+
+
 class Acl(NamedTuple):
     """One entry of an access control list."""
 
@@ -83,6 +88,17 @@ class Acl(NamedTuple):
 
     def encode(self) -> bytes:
         return pack_int(self.perms) + put_string(self.scheme) + put_string(self.id)
+
+    @property
+    def letters(self) -> str:
+        return "".join(letter for letter, bit in PERM_OF_LETTER.items() if self.perms & bit)
+
+    def text(self) -> str:
+        return f"{self.scheme}:{self.id}:{self.letters}"
+
+    def masked(self) -> Acl:
+        """Return the entry with `x` for the hash of a digest."""
+        return self._replace(id=f"{self.id.partition(':')[0]}:x") if self.scheme == "digest" else self
 
 
 class _NoId(str):

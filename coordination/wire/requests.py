@@ -293,7 +293,7 @@ def _get_create(opcode: int, buf: bytes, pos: int, end: int) -> tuple[Create | C
     with_ttl = opcode == opcodes.CREATE_TTL
     values, pos = get_fields(layout_of(CreateTtl if with_ttl else Create), buf, pos, end)
     flags = values[3]
-    if flags in (opcodes.PERSISTENT_WITH_TTL, opcodes.PERSISTENT_SEQUENTIAL_WITH_TTL):
+    if flags in opcodes.TTL_FLAGS:
         if not with_ttl:
             raise RemoteProtocolError(f"a create with flags {flags} has no time to live")
         return CreateTtl(0, *values), pos

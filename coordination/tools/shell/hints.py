@@ -14,8 +14,8 @@ from coordination import errors, paths
 from coordination.connect_string import ConnectString
 from coordination.errors import KeeperError
 from coordination.tools.shell.zkcli_client import CONFIG_PATH, Client
-from coordination.tools.shell.zkcli_texts import hex_of
 from coordination.tree import quotas
+from coordination.wire.records import java_hex
 
 KAFKA_ZNODES = {
     "/controller": "/master",
@@ -135,7 +135,7 @@ class Hints:
         """Say who holds an ephemeral znode. Return an empty string for any other."""
         if not (session_id := self._owner(path)):
             return ""
-        holder = f"session {hex_of(session_id)}"
+        holder = f"session {java_hex(session_id)}"
         if session_id == self.client.session_id:
             holder = "this session"
         elif (broker := self._broker_of(path)) is not None:

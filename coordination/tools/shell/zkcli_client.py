@@ -90,12 +90,7 @@ class Client(Session):
         self, path: str, value: bytes | None, acl: tuple[Acl, ...] = OPEN_ACL, flags: int = 0, ttl_ms: int | None = None
     ) -> tuple[str, Stat]:
         """Create a znode and return its path and Stat. `flags` is the create mode, such as `opcodes.EPHEMERAL`."""
-        sequential = flags in (
-            opcodes.PERSISTENT_SEQUENTIAL,
-            opcodes.EPHEMERAL_SEQUENTIAL,
-            opcodes.PERSISTENT_SEQUENTIAL_WITH_TTL,
-        )
-        check_path(path, sequential)
+        check_path(path, flags in opcodes.SEQUENTIAL_FLAGS)
         server_path = self.connect_string.server_path(path)
         request: requests.Create | requests.CreateTtl
         if ttl_ms is not None:

@@ -12,17 +12,8 @@ from coordination import errors
 from coordination.errors import KeeperError
 from coordination.tools.commands import Exit
 from coordination.wire import opcodes
-from coordination.wire.records import Acl, Stat
+from coordination.wire.records import Acl, Stat, java_hex
 lazy from coordination.tools.shell.zkcli_session import Event
-
-_PERMS_AS_PRINTED = (
-    ("c", opcodes.PERM_CREATE),
-    ("d", opcodes.PERM_DELETE),
-    ("r", opcodes.PERM_READ),
-    ("w", opcodes.PERM_WRITE),
-    ("a", opcodes.PERM_ADMIN),
-)
-_PERM_BITS = dict(_PERMS_AS_PRINTED)
 
 # The messages that are followed by the path (source: CliWrapperException).
 _MESSAGES: dict[type[KeeperError], str] = {
@@ -92,26 +83,21 @@ def java_date(ms: int) -> str:
         return f"{ms} ms since 1970"
 
 
-def hex_of(number: int) -> str:
-    """Format a Java long in hexadecimal with a 0x prefix, using two's complement for negative numbers."""
-    return f"0x{number & 0xFFFFFFFFFFFFFFFF:x}"
-
-
 def stat_json(stat: Stat) -> dict[str, str | int]:
     """Return a Stat as a JSON object with zkCli's field names.
 
     Zxids and session ids are strings, because many JSON parsers round large numbers. Times are in milliseconds.
     """
     return {
-        "cZxid": hex_of(stat.czxid),
+        "cZxid": java_hex(stat.czxid),
         "ctime_ms": stat.ctime_ms,
-        "mZxid": hex_of(stat.mzxid),
+        "mZxid": java_hex(stat.mzxid),
         "mtime_ms": stat.mtime_ms,
-        "pZxid": hex_of(stat.pzxid),
+        "pZxid": java_hex(stat.pzxid),
         "cversion": stat.cversion,
         "dataVersion": stat.version,
         "aclVersion": stat.aversion,
-        "ephemeralOwner": hex_of(stat.ephemeral_owner),
+        "ephemeralOwner": java_hex(stat.ephemeral_owner),
         "dataLength": stat.data_length,
         "numChildren": stat.num_children,
     }
@@ -134,17 +120,13 @@ def data_json(value: bytes | None) -> dict[str, object]:
         return {"data_base64": base64.b64encode(value).decode()}
 
 
-def perms_text(perms: int) -> str:
-    return "".join(letter for letter, bit in _PERMS_AS_PRINTED if perms & bit)
-
-
 def acl_lines(acl: tuple[Acl, ...]) -> str:
     # zkCli prints the permissions on a separate line, because the Id record's toString ends with a newline.
-    return "\n".join(f"'{each.scheme},'{each.id}\n: {perms_text(each.perms)}" for each in acl)
+    return "\n".join(f"'{each.scheme},'{each.id}\n: {each.letters}" for each in acl)
 
 
 def acl_json(acl: tuple[Acl, ...]) -> list[dict[str, str]]:
-    return [{"scheme": each.scheme, "id": each.id, "perms": perms_text(each.perms)} for each in acl]
+    return [{"scheme": each.scheme, "id": each.id, "perms": each.letters} for each in acl]
 
 
 def parse_acl(text: str) -> tuple[tuple[Acl, ...], list[str]]:
@@ -158,8 +140,8 @@ def parse_acl(text: str) -> tuple[tuple[Acl, ...], list[str]]:
             continue
         perms = 0
         for letter in letters:
-            if letter in _PERM_BITS:
-                perms |= _PERM_BITS[letter]
+            if letter in opcodes.PERM_OF_LETTER:
+                perms |= opcodes.PERM_OF_LETTER[letter]
             else:
                 complaints.append(f"Unknown perm type: {letter}")
         entries.append(Acl(perms, scheme, id_))
@@ -189,7 +171,7 @@ def event_json(event: Event) -> dict[str, object]:
         "event": _EVENT_NAMES.get(event.type, str(event.type)),
         "state": event.state,
         "path": event.path,
-        "zxid": hex_of(event.zxid) if event.zxid >= 0 else None,
+        "zxid": java_hex(event.zxid) if event.zxid >= 0 else None,
     }
 
 
