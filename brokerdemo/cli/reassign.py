@@ -232,10 +232,7 @@ async def _move(
     throttle: reassign_throttle.Throttle,
 ) -> None:
     """Reassign partitions and wait until that is complete. A replica list of None cancels a reassignment."""
-    if wanted:
-        rejected = await admin.move(wanted, throttle.rate)
-        if rejected:
-            raise _rejection(rejected, cannot, suggest(*STATUS))
+    await _begin(admin, wanted, cannot, throttle.rate)
     follower = Follower(admin, wanted.keys(), is_local=is_local)
     default_ms = math.inf if throttle.rate > 0 else WITHIN_MS
     timeout = Timeout(within_ms, default_ms, lambda obstacle: screen.say_obstacle(str(obstacle)))
@@ -245,19 +242,35 @@ async def _move(
         )
 
 
+async def _begin(admin: AdminClient, wanted: Mapping[PartitionKey, list[int] | None], cannot: str, rate: int) -> None:
+    """Ask for the moves. The brokers judge each alone, so the doubtful go first, and a mistake stops the others."""
+    metadata, partitions = await admin.cluster()
+    live = {broker.node_id for broker in metadata.brokers}
+    doubtful = {where: to for where, to in wanted.items() if where not in partitions or not live.issuperset(to or ())}
+    begun: set[PartitionKey] = set()
+    for moves in filter(None, [doubtful, {where: to for where, to in wanted.items() if where not in doubtful}]):
+        rejected = await admin.move(moves, rate)
+        begun |= moves.keys() - rejected.keys()
+        if rejected:
+            accepted = f" (but {some(starmap(partition_name, sorted(begun)))} can, and will)" if begun else ""
+            raise _rejection(rejected, cannot + accepted, suggest(*STATUS))
+
+
 async def _confirm(admin: AdminClient, expected: Mapping[PartitionKey, Collection[int]]) -> None:
     """Raise ClusterError unless the partitions have these replicas. A move also ends if somebody else cancels it."""
     differences: list[str] = []
 
     async def check() -> str:
-        _, partitions = await admin.cluster()
+        metadata, partitions = await admin.cluster()
         differences.clear()
         for where, replicas in sorted(expected.items()):
             if where not in partitions:
                 differences.append(f"{partition_name(*where)} no longer exists")
             elif set(actual := partitions[where].replica_nodes) != set(replicas):
                 has = f"has the replicas {screen.ids(actual)}, not {screen.ids(replicas)}"
-                differences.append(f"{partition_name(*where)} {has}")
+                down = set(replicas) - set(actual) - {broker.node_id for broker in metadata.brokers}
+                cause = f", because broker {min(down)} is down" if down else ""
+                differences.append(f"{partition_name(*where)} {has}{cause}")
         return some(differences, 1)
 
     if not expected:

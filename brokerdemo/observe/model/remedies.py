@@ -102,13 +102,13 @@ def moves_due(state: State) -> dict[int, ScheduledMoves]:
 
 
 def _can_move_from(state: State, lost: int, moving_first: set[int]) -> bool:
-    """Return True if some replica of a lost broker has a leader to copy from, and a broker to move to.
+    """Return True if some replica of a lost broker may move, and has a leader to copy from and a broker to move to.
 
     Example: of four brokers, 1 and then 2 are lost. A partition on 1, 2 and 3 has one spare broker, and the
     replica of broker 1 takes it.
     """
-    led = (partition for partition in state.partitions.values() if partition.leader != NO_LEADER)
-    held = (partition for partition in led if lost in partition.target)
+    led = ((key, partition) for key, partition in state.partitions.items() if partition.leader != NO_LEADER)
+    held = (partition for key, partition in led if lost in partition.target and state.settings.may_move(key.topic))
     return any(
         _spare_brokers(state, partition) > len(moving_first.intersection(partition.target)) for partition in held
     )

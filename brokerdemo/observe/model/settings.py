@@ -49,6 +49,10 @@ class Settings:
         cluster = self.applied.get(CLUSTER_CONFIG, {})
         return self.applied.get(TOPIC_CONFIGS + topic, {}).get(name, cluster.get(name))
 
+    def may_move(self, topic: str) -> bool:
+        """Return False if the user has turned off the replacement of a topic's lost replicas."""
+        return str(self.of_topic(topic, "reassign.delay.ms")) != "-1"
+
     def min_isr(self, key: TopicPartition, partition: Partition) -> int:
         """Return the number of in-sync replicas that a partition's leader requires for a write with `acks=all`."""
         cluster = self.applied.get(CLUSTER_CONFIG, {})

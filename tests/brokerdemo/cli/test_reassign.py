@@ -7,7 +7,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from brokerdemo.cli import reassign, reassign_status
+from brokerdemo.cli import app, reassign, reassign_status
 from brokerdemo.cli.reassign_plan import SCHEMA, read_plan
 from brokerdemo.common.copy_progress import Meter, Route
 from brokerdemo.common.errors import ClusterError
@@ -19,7 +19,9 @@ def confirm(*successive_replicas):
 
     async def cluster():
         replicas = remaining.pop(0) if len(remaining) > 1 else remaining[0]
-        return None, {("demo", 0): SimpleNamespace(replica_nodes=replicas)}
+        return SimpleNamespace(brokers=[SimpleNamespace(node_id=n) for n in (1, 2, 3)]), {
+            ("demo", 0): SimpleNamespace(replica_nodes=replicas)
+        }
 
     admin = SimpleNamespace(cluster=cluster)
     trio.run(reassign._confirm, admin, {("demo", 0): [1, 2, 4]}, clock=MockClock(autojump_threshold=0))
@@ -29,7 +31,7 @@ def confirm(*successive_replicas):
 def test_a_cancelled_move_is_no_success():
     with pytest.raises(ClusterError, match="cancelled") as caught:
         confirm([1, 2, 3])
-    assert caught.value.why == "demo/0 has the replicas 1,2,3, not 1,2,4"
+    assert caught.value.why == "demo/0 has the replicas 1,2,3, not 1,2,4, because broker 4 is down"
 
 
 def test_metadata_that_lags_behind_is_no_failure():
@@ -143,3 +145,15 @@ def test_the_status_has_the_throttle_and_the_remaining_time(state, throttle, tim
 def test_the_status_says_why_a_move_does_not_advance(state, why):
     found = outlook(**state)
     assert (found.waits, found.left_s) == ([f"not advancing: t/0, because {why}"], None)
+
+
+@pytest.mark.processes
+@pytest.mark.brokers(n=2, session_timeout="8s", topics={"t": (2, 1)})
+@pytest.mark.parametrize("mistake", [{"partition": 7, "replicas": [1]}, {"partition": 1, "replicas": [9]}])
+def test_a_plan_with_a_mistake_moves_nothing(mistake, brokers, tmp_path):
+    before = brokers.view().replicas("t", 0)
+    entries = [{"topic": "t", "partition": 0, "replicas": [1, 2]}, {"topic": "t", **mistake}]
+    (plan := tmp_path / "plan.json").write_text(json.dumps({"version": 1, "partitions": entries}))
+    assert app.run(["reassign", "apply", str(plan), "--bootstrap", brokers.bootstrap]) != 0
+    brokers.steady()
+    assert brokers.view().replicas("t", 0) == before

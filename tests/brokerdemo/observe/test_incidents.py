@@ -288,6 +288,14 @@ def test_a_removed_broker_is_not_said_to_return():
     assert "return" not in results(log)
 
 
+def test_moves_that_were_turned_off_are_no_longer_counted_down():
+    log = killed_leader()
+    log.add(90, "replica_moves_scheduled", 4, broker=1, in_ms=10_000, reason="broker_lost")
+    assert "in 10 s" in results(log)
+    log.add(1_000, "config_applied", 4, znode="/config/cluster", version=1, changed={"reassign.delay.ms": -1})
+    assert "in 9 s" not in results(log)
+
+
 def test_an_offline_partition_says_that_it_has_one_replica_or_that_its_broker_was_removed():
     log = Log()
     log.add(-900, "assignment_written", 4, controller_epoch=1, partitions=["t/0"], replicas=[["t", 0, [1]]])
