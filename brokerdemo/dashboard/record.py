@@ -23,7 +23,7 @@ from brokerdemo.common.internal_topics import PROBER_TOPIC
 from brokerdemo.common.samples import ProducerSample
 from brokerdemo.dashboard.outcome import Outcome
 from brokerdemo.dashboard.page_state import page_ms
-from brokerdemo.dashboard.replay import Start, frames_of, steps
+from brokerdemo.dashboard.replay import Frame, Start, frames_of, steps
 from brokerdemo.dashboard.traffic import update_delays
 from brokerdemo.observe.fault_report import MemberReport
 from brokerdemo.observe.model.cluster_model import ClusterModel
@@ -141,12 +141,16 @@ class Record:
             update_delays(users, self.first.id, producers)
         return reports
 
+    def frames(self, outcome: Outcome) -> list[Frame]:
+        """Return the frames of the replay, whose captions have their statements."""
+        own = {member.id for member in self.members}
+        reports = [report for report in outcome.reports if id_of(report) in own]
+        return list(frames_of(self._faults, reports, outcome, self.start, self._events))
+
     def replay(self, outcome: Outcome) -> dict[str, Any]:
         """Return the replay as JSON for the page, given the outcome of its incident."""
         checks = [event for event in self._events if is_a(event, ev.RecordsChecked) and self._is_own(event)]
-        own = {member.id for member in self.members}
-        reports = [report for report in outcome.reports if id_of(report) in own]
-        frames = list(frames_of(self._faults, reports, outcome, self.start, self._events))
+        frames = self.frames(outcome)
         wait = outcome.prober_wait if checks else None
         gaps = (frame for frame in frames if frame.caption and isinstance(frame.caption.statement, t.ProducerGap))
         return {

@@ -113,7 +113,8 @@ def false_statements(sequence: Sequence) -> Iterator[str]:
         for observed in select(ClusterModel(sequence.events), round(began * 1e9))
     ]
     recording = Recording(sequence.events)
-    for frames in map(recording.frames, recording.replays().keys() & recording.model.faults.keys()):
+    for record in map(recording._records.get, recording.replays().keys() & recording.model.faults.keys()):
+        frames = record.frames(recording._outcomes[record])
         t0 = frames[0].t_ns / 1e9
         times = [(frame.caption.statement, _shown_ns(frame) / 1e9) for frame in frames if frame.caption]
         said += [(statement, Seen(sequence, at, at, t0)) for statement, at in times]

@@ -154,6 +154,7 @@ def test_a_button_kills_a_broker_and_then_restarts_it(page):
             page.get_by_role("button", name=name).click()
         live.inject(0, "kill", 1)
         live.show(0)
+        page.clock.fast_forward(600)  # or the next click would be the second of a double click
     assert live.commands == [("kill", 1), ("restart", 1)]
 
 
