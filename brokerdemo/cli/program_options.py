@@ -1,10 +1,9 @@
 """Options shared by `certify`, `explore` and `watch`. Those of a service derive from `service_options.py`."""
 
-import inspect
 import os
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
-from dataclasses import MISSING, dataclass, field, fields, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Annotated, Any, NamedTuple, dataclass_transform
 
@@ -59,20 +58,7 @@ def flag_group[T](derived_from: type | None = None) -> Callable[[type[T]], type[
             derived[_field_of(flag)] = Annotated[list[str] if is_list else type(flag.default), option]
             setattr(cls, _field_of(flag), field(default_factory=list) if is_list else flag.default)
         cls.__annotations__ = derived | cls.__annotations__
-        members = fields(dataclass(cls, frozen=True))
-        cls._fields = [member.name for member in members]
-        cls.__signature__ = inspect.Signature(
-            [
-                inspect.Parameter(
-                    member.name,
-                    inspect.Parameter.POSITIONAL_OR_KEYWORD,
-                    default=[] if member.default is MISSING else member.default,
-                    annotation=member.type,
-                )
-                for member in members
-            ]
-        )
-        return cls
+        return dataclass(cls, frozen=True)
 
     return decorate
 

@@ -194,23 +194,31 @@ def examples(*lines: str) -> str:
 
 
 def with_option_groups(command: Callable[..., None]) -> Callable[..., None]:
-    """Let a command take several options in one keyword-only parameter, whose type is a `NamedTuple` of options."""
+    """Let a command take several options in one keyword-only parameter, whose type is a group of options.
+
+    A group is a `NamedTuple` or a dataclass, and each of its fields has a default.
+    """
     parameters = inspect.signature(command).parameters
-    groups = {name: given.annotation for name, given in parameters.items() if hasattr(given.annotation, "_fields")}
+    groups = {name: it.annotation for name, it in parameters.items() if hasattr(it.annotation, "__match_args__")}
 
     @wraps(command)
     def with_groups(**given: Any) -> None:
         for name, group in groups.items():
-            given[name] = group(*map(given.pop, group._fields))
+            given[name] = group(*map(given.pop, group.__match_args__))
         command(**given)
 
     # typer derives the options from the function's signature, so replace the signature.
     options = []
     for name, parameter in parameters.items():
-        members = inspect.signature(groups[name]).parameters.values() if name in groups else [parameter]
+        members = _options_of(groups[name]) if name in groups else [parameter]
         options += [member.replace(kind=member.KEYWORD_ONLY) for member in members]
     vars(with_groups)["__signature__"] = inspect.Signature(options)
     return with_groups
+
+
+def _options_of(group: type) -> list[inspect.Parameter]:
+    defaults = group()  # the signature of a dataclass lacks those that a factory makes
+    return [it.replace(default=getattr(defaults, it.name)) for it in inspect.signature(group).parameters.values()]
 
 
 def refuse_external(command: str) -> None:
