@@ -85,9 +85,7 @@ def add(app: typer.Typer) -> None:
 
 def get(
     scope: ScopeArgument = "cluster",
-    key: Annotated[
-        str, typer.Argument(metavar="[KEY]", description="Print only the value of this setting.", show_default=False)
-    ] = "",
+    key: Annotated[str, typer.Argument(metavar="[KEY]", description="Print only the value of this setting.")] = "",
     bootstrap: opt.Bootstrap = "",
     client_config: opt.ClientConfig = "",
     as_json: opt.Json = False,
@@ -164,7 +162,7 @@ def table_of(settings: Sequence[SettingValue], width: int) -> list[str]:
 def set_(
     scope: ScopeArgument = "cluster",
     settings: Annotated[
-        list[str] | None, typer.Argument(metavar="KEY=VALUE...", description="Settings to change.", show_default=False)
+        list[str] | None, typer.Argument(metavar="KEY=VALUE...", description="Settings to change.")
     ] = None,
     within: Annotated[str, opt.timeout("10s")] = "",
     bootstrap: opt.Bootstrap = "",
@@ -210,9 +208,7 @@ def _pasted(scope: str, argument: str) -> dict[str, str]:
 
 def unset(
     scope: ScopeArgument = "cluster",
-    keys: Annotated[
-        list[str] | None, typer.Argument(metavar="KEY...", description="Settings to remove.", show_default=False)
-    ] = None,
+    keys: Annotated[list[str] | None, typer.Argument(metavar="KEY...", description="Settings to remove.")] = None,
     within: Annotated[str, opt.timeout("10s")] = "",
     bootstrap: opt.Bootstrap = "",
     client_config: opt.ClientConfig = "",

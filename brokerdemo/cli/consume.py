@@ -45,7 +45,7 @@ def add(app: typer.Typer) -> None:
 
 
 def consume(
-    topic: Annotated[str, typer.Argument(metavar="TOPIC", description="Topic to read.", show_default=False)],
+    topic: Annotated[str, typer.Argument(metavar="TOPIC", description="Topic to read.")],
     begin: Annotated[
         str,
         typer.Option(

@@ -93,7 +93,7 @@ def _title(exercise: Exercise) -> str:
 
 
 def begin(
-    number: Annotated[str, typer.Argument(metavar="N", description="Exercise number or name.", show_default=False)],
+    number: Annotated[str, typer.Argument(metavar="N", description="Exercise number or name.")],
     seed: Annotated[
         str,
         typer.Option(
@@ -266,7 +266,7 @@ def solution(number: Word = "") -> None:
 
 
 def mark(
-    number: Annotated[str, typer.Argument(metavar="N", description="Exercise number or name.", show_default=False)],
+    number: Annotated[str, typer.Argument(metavar="N", description="Exercise number or name.")],
     folder: Annotated[
         Path, typer.Argument(metavar="FOLDER", description="Directory with one subdirectory or file per student.")
     ],
@@ -348,9 +348,7 @@ def two_leaders(
 
 
 def prove(
-    names: Annotated[
-        list[str], typer.Argument(metavar="N...", description="Exercise numbers or names.", show_default=False)
-    ],
+    names: Annotated[list[str], typer.Argument(metavar="N...", description="Exercise numbers or names.")],
     seeds: Annotated[
         str, typer.Option("--seeds", metavar="N", description="Number of seeds to check each answer with.")
     ] = "3",

@@ -24,7 +24,7 @@ REPAIR_WITHIN_MS = 10_000
 
 
 def _target(metavar: str, help_: str) -> Any:
-    return typer.Argument(metavar=metavar, description=help_, show_default=False, autocompletion=opt.complete_targets)
+    return typer.Argument(metavar=metavar, description=help_, autocompletion=opt.complete_targets)
 
 
 OneWay = Annotated[bool, typer.Option("--one-way", description="Affect only the traffic that A sends.")]
@@ -132,9 +132,7 @@ def slow(
 
 def disk(
     target: Annotated[str, _target("TARGET", "The process whose disk is affected (see `kill --help`).")],
-    kind: Annotated[
-        str, typer.Argument(metavar="|".join(_DISK_FAULTS), description=_DISK_FAULTS_HELP, show_default=False)
-    ],
+    kind: Annotated[str, typer.Argument(metavar="|".join(_DISK_FAULTS), description=_DISK_FAULTS_HELP)],
     delay: Annotated[
         str,
         typer.Argument(metavar="[DELAY]", description="For `slow`: the latency to add to each write, such as 200ms."),

@@ -26,7 +26,7 @@ from brokerdemo.kafka.client.admin import AdminClient, GroupDescription, Member,
 from brokerdemo.kafka.client.consumer import Begin, Place
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 
-Name = Annotated[str, typer.Argument(metavar="GROUP", description="Consumer group id.", show_default=False)]
+Name = Annotated[str, typer.Argument(metavar="GROUP", description="Consumer group id.")]
 type Ends = dict[PartitionKey, int | Unavailable]
 """The high watermark of each partition that a group reads."""
 WATCH_EVERY_S = 0.5

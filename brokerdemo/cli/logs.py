@@ -45,7 +45,6 @@ def logs(
         typer.Argument(
             metavar="[PROCESS]...",
             description="A broker id, coordination or supervisor (default: all processes).",
-            show_default=False,
         ),
     ] = None,
     level: Annotated[

@@ -44,7 +44,6 @@ def on(
             metavar="REQUEST#NTH:WHEN:FAULT",
             description="The request, its occurrence (default: the first) and the fault, such as "
             "'Produce#3:after:drop'.",
-            show_default=False,
         ),
     ],
     topic: Annotated[

@@ -49,7 +49,7 @@ def add(app: typer.Typer) -> None:
 
 
 def produce(
-    topic: Annotated[str, typer.Argument(metavar="TOPIC", description="Topic to write to.", show_default=False)],
+    topic: Annotated[str, typer.Argument(metavar="TOPIC", description="Topic to write to.")],
     key: Annotated[
         str | None, typer.Option("-k", "--key", metavar="KEY", description="Use this key for all records.")
     ] = None,

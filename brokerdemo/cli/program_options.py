@@ -32,7 +32,6 @@ lazy from brokerdemo.testing.harness.programs.service_spec import ServiceSpec
 COMMAND = typer.Argument(
     metavar="'COMMAND ...'",
     description="Program to test. It gets the brokers' address as {bootstrap} and in $KAFKA_BOOTSTRAP_SERVERS.",
-    show_default=False,
 )
 Command = Annotated[str, COMMAND]
 Junit = Annotated[str, typer.Option("--junit", metavar="FILE", description="Also write JUnit XML to this file.")]

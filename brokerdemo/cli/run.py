@@ -61,7 +61,7 @@ def add(app: typer.Typer) -> None:
 def run(
     command: Annotated[
         list[str],
-        typer.Argument(metavar="-- COMMAND...", description="Test command and its arguments.", show_default=False),
+        typer.Argument(metavar="-- COMMAND...", description="Test command and its arguments."),
     ],
     *,
     report: Annotated[

@@ -63,9 +63,7 @@ def list_(as_json: opt.Json = False) -> None:
 
 
 def show(
-    name: Annotated[
-        str, typer.Argument(metavar="NAME|FILE", description="Scenario name or Python file.", show_default=False)
-    ],
+    name: Annotated[str, typer.Argument(metavar="NAME|FILE", description="Scenario name or Python file.")],
     as_json: opt.Json = False,
 ) -> None:
     """Show a scenario's description, cluster and thresholds."""
@@ -142,9 +140,7 @@ def run(
     context: typer.Context,
     names: Annotated[
         list[str],
-        typer.Argument(
-            metavar="NAME|FILE...", description="Scenario names, Python files, or FILE::NAME.", show_default=False
-        ),
+        typer.Argument(metavar="NAME|FILE...", description="Scenario names, Python files, or FILE::NAME."),
     ],
     repeat: Annotated[
         str,

@@ -62,7 +62,6 @@ Targets = Annotated[
         "controller), leader:TOPIC/N, follower:TOPIC/N, coordinator:GROUP, rack:NAME, leader (the broker that leads "
         "the most partitions), random, dead, all, or coordination (the coordination server)."
         " Prefix a target with ! to exclude it.",
-        show_default=False,
         autocompletion=complete_targets,
     ),
 ]
