@@ -255,7 +255,7 @@ def _run(words: list[str], owns_process: bool) -> int:
     except SystemExit as end:
         return end.code if isinstance(end.code, int) else int(bool(end.code))
     except Interrupted as stop:
-        for note in stop.note.split("\n"):
+        for note in str(stop).split("\n"):
             screen.say(note)
         return Code.INTERRUPTED
     except screen.ReaderGone:
@@ -307,11 +307,7 @@ def _interrupt(signum: int, frame: FrameType | None) -> None:
 
 
 class Interrupted(BaseException):
-    """Raised on Ctrl-C in place of KeyboardInterrupt, which typer would catch. `note` is printed before exiting."""
-
-    def __init__(self, note: str = "") -> None:
-        super().__init__(note)
-        self.note = note
+    """Raised on Ctrl-C in place of KeyboardInterrupt, which typer would catch. Its text is printed before exiting."""
 
 
 @contextmanager

@@ -101,21 +101,14 @@ def describe(
     """
     what = f"group {name} cannot be described"
     look_up = partial(_describe, name, is_local=not bootstrap)
+    ask = partial(kafka_admin.ask, bootstrap, client_config, what, suggest("groups", "list"))
     if not watch:
-        _show(
-            name, kafka_admin.ask(bootstrap, client_config, what, suggest("groups", "list"), look_up), as_json=as_json
-        )
+        _show(name, ask(look_up), as_json=as_json)
         return
     screen.stop_when_output_ends()
     redraw = screen.look().interactive and not as_json
     with screen.alternate_screen() if redraw else nullcontext():
-        kafka_admin.ask(
-            bootstrap,
-            client_config,
-            what,
-            suggest("groups", "list"),
-            partial(_watch, name, look_up, redraw=redraw, as_json=as_json),
-        )
+        ask(partial(_watch, name, look_up, redraw=redraw, as_json=as_json))
     raise Interrupted
 
 

@@ -24,8 +24,7 @@ def reading_back() -> Iterator[None]:
         yield
     except Interrupted:
         try:
-            client = opt.client()
-            client.timeout_s = READ_WITHIN_S
+            client = opt.client(timeout_s=READ_WITHIN_S)
             lines = ["Stopped waiting. At this moment:", *_described(client.call(verbs.status()))]
         except ClusterError as error:
             lines = [f"Stopped waiting. What the command has done is unknown: {error.what}"]
