@@ -25,7 +25,7 @@ from brokerdemo.dashboard.traffic import Traffic, has_writers
 from brokerdemo.observe.model.fault import Fault
 from brokerdemo.observe.model.history import Entry, entries_of
 from brokerdemo.observe.model.outages import Outages
-from brokerdemo.observe.model.state import State
+from brokerdemo.observe.model.state import State, copy_with_containers
 from brokerdemo.observe.model.updates.dispatch import apply_event
 from brokerdemo.observe.statements import types as t
 from brokerdemo.observe.statements.measurements import Reports
@@ -85,7 +85,7 @@ def frames_of(
     faults: Sequence[Fault], reports: Reports, outcome: Outcome, start: Start, events: Iterable[BaseEvent]
 ) -> Iterator[Frame]:
     """Yield the frames of a command's replay. Its events are applied to copies of the state and the sample."""
-    state, sampled, traffic = start.state.copy(), start.sampled.copy(), Traffic()
+    state, sampled, traffic = start.state.copy(), copy_with_containers(start.sampled), Traffic()
     page, outages, reactions = PageState(state), Outages(state), Reactions(state, start.restarts)
     frames: list[Frame] = []
     history: list[Entry] = []

@@ -16,7 +16,6 @@ An offset that was not observed has no value.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
-from copy import copy
 from itertools import count, product
 from string import ascii_uppercase
 from typing import Final, NamedTuple, Self
@@ -28,6 +27,7 @@ from brokerdemo.common.events import partition_of
 from brokerdemo.common.internal_topics import OWN_TOPICS
 from brokerdemo.common.samples import BrokerLogs, DemoClient, GroupSample, LogSample, ProducerSample, Sample
 from brokerdemo.dashboard.page_state import Values, differences
+from brokerdemo.observe.model.state import copy_with_containers
 
 CURRENT_NS: Final = NS_PER_S
 """A replay starts from the latest sample only if that was taken at most this long before the fault."""
@@ -79,15 +79,9 @@ class SampleValues:
         """Return the values from which a fault's replay starts, without the effects of earlier faults."""
         if t_ns - self._sampled_ns > CURRENT_NS:
             self.values, self._exact_ns, self._truncated_ns = {}, {}, {}
-        other = self.copy()
+        other = copy_with_containers(self)
         for replica in self._truncated_ns:
             del other.values[f"truncated {replica}"], other._truncated_ns[replica]
-        return other
-
-    def copy(self) -> Self:
-        other = copy(self)
-        other.values = dict(self.values)
-        other._exact_ns, other._truncated_ns = dict(self._exact_ns), dict(self._truncated_ns)
         return other
 
     def apply(self, event: BaseEvent) -> Values:

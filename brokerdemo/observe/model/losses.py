@@ -1,8 +1,7 @@
 """The acknowledged records that a cluster has lost."""
 
 from collections import deque
-from copy import copy
-from typing import Final, NamedTuple, Self
+from typing import Final, NamedTuple
 
 from brokerdemo.common import event_types as ev
 
@@ -21,12 +20,6 @@ class Losses:
         self.latest: deque[Loss] = deque(maxlen=LOSSES_MAX)
         self.are_counted = False
         """True if the supervisor reports the loss of acknowledged records, as of the latest fault."""
-
-    def copy(self) -> Self:
-        """Return losses that change independently of these."""
-        other = copy(self)
-        other.latest = self.latest.copy()
-        return other
 
     def add(self, event: ev.RecordsLost) -> None:
         self.latest.extend(Loss(event["t_ns"], records) for records in event["records"])

@@ -1,8 +1,7 @@
 """The settings of a cluster and its topics, as far as its events show them."""
 
 from collections.abc import Mapping
-from copy import copy
-from typing import Any, Final, Self
+from typing import Any, Final
 
 from brokerdemo.common import event_types as ev
 from brokerdemo.common.events import UNCLEAN_ELECTIONS, UNSAFE
@@ -28,12 +27,6 @@ class Settings:
         self._unsafe: str | None = None
         self._default_min_isr = DEFAULT_MIN_ISR
         self._transactions_min_isr: int | None = None
-
-    def copy(self) -> Self:
-        """Return settings that change independently of these."""
-        other = copy(self)
-        other.applied, other.written = dict(self.applied), dict(self.written)
-        return other
 
     @property
     def warnings(self) -> list[str]:

@@ -1,5 +1,6 @@
 """The present state of a cluster. The package `updates` says how each event changes it."""
 
+from collections import deque
 from collections.abc import Iterable
 from copy import copy
 from itertools import count
@@ -30,6 +31,13 @@ lazy from brokerdemo.faults.active import are_cut
 
 REMOVED_BROKER: Final = Broker(epoch=None)
 _NEW_BROKER, _NEW_PARTITION = Broker(), Partition()
+
+
+def copy_with_containers[T](original: T) -> T:
+    """Return a copy that has its own dicts and deques. What they contain is shared."""
+    other = copy(original)
+    vars(other).update({name: copy(part) for name, part in vars(original).items() if isinstance(part, dict | deque)})
+    return other
 
 
 class State:
@@ -67,10 +75,9 @@ class State:
 
     def copy(self) -> Self:
         """Return a state that changes independently of this one."""
-        other = copy(self)
-        vars(other).update({name: copy(value) for name, value in vars(self).items() if isinstance(value, dict)})
-        other.losses = self.losses.copy()
-        other.settings = self.settings.copy()
+        other = copy_with_containers(self)
+        other.losses = copy_with_containers(self.losses)
+        other.settings = copy_with_containers(self.settings)
         return other
 
     def broker(self, broker: int) -> Broker:
