@@ -4,7 +4,7 @@ The diagram shows the requests around the last request fault, or the latest requ
 that do not concern records, such as a successful heartbeat or an empty fetch, are omitted.
 """
 
-from collections import defaultdict, deque
+from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 
@@ -14,6 +14,7 @@ from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.request_faults import Action, Point
 from brokerdemo.kafka.request_log_entry import LogEntry, error_name
 from brokerdemo.observe.sequence_diagram import Kind, Message
+from brokerdemo.observe.statements.conditions import grouped
 
 PROGRAM = "program"
 ROWS_BEFORE, ROWS_AFTER = 7, 11
@@ -54,10 +55,7 @@ def request_diagram(
 
 def request_messages(entries: Iterable[LogEntry], *, one_program: bool = True) -> Iterator[Message]:
     """Yield the messages of all of these log entries, request by request, with their times on the monotonic clock."""
-    requests: defaultdict[tuple[int, str, int], list[LogEntry]] = defaultdict(list)
-    for entry in entries:
-        requests[entry.request].append(entry)
-    for request in requests.values():
+    for _, request in grouped((entry.request, entry) for entry in entries):
         yield from _messages(request, PROGRAM if one_program else request[0].client_id or "client")
 
 

@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 from brokerdemo.common.visible_text import visible_line
 from brokerdemo.faults.kinds import GROUPS
 from brokerdemo.observe.metrics import Kind
+from brokerdemo.observe.statements.conditions import grouped
 from brokerdemo.scenario import comparison
 from brokerdemo.scenario.failover_stages import STAGES, Stages
 from brokerdemo.scenario.intervals import CONFIDENCE, CONFIDENCE_MIN, Estimate, median_of_runs
@@ -58,11 +59,8 @@ class Table(NamedTuple):
     notes: list[str]
     """Why values are missing."""
 
-    def by_scenario(self) -> dict[str, list[Row]]:
-        groups: dict[str, list[Row]] = {}
-        for row in self.rows:
-            groups.setdefault(row.result.scenario.name, []).append(row)
-        return groups
+    def by_scenario(self) -> dict[str, tuple[Row, ...]]:
+        return dict(grouped((row.result.scenario.name, row) for row in self.rows))
 
 
 class _Source(NamedTuple):
