@@ -8,9 +8,7 @@ from types import CodeType, ModuleType
 
 # These names are not valid Python identifiers, so they cannot clash with the names in the user's file.
 _CLASS, _VARIABLE = "@Operands", "@operands"
-_short = reprlib.Repr()
-_short.maxstring = _short.maxother = 80
-_short.maxlist = _short.maxtuple = _short.maxset = _short.maxdict = 12
+_short = reprlib.Repr(maxstring=80, maxother=80, maxlist=12, maxtuple=12, maxset=12, maxdict=12)
 
 
 class Operands:

@@ -25,13 +25,12 @@ def load_file(path: Path) -> list[Scenario]:
     loader: Any = ExplainingLoader(name, str(path))  # typeshed still demands `load_module`, which Python has removed
     spec = importlib.util.spec_from_file_location(name, path, loader=loader)
     assert spec is not None, path
-    assert spec.loader is not None, path
     module = importlib.util.module_from_spec(spec)
     sys.modules[name] = module  # dataclasses and pickle look up the module by name
     declarations: list[Scenario] = []
     vars(module)[DECLARED] = declarations
     try:
-        spec.loader.exec_module(module)
+        loader.exec_module(module)
     except Exception as error:
         del sys.modules[name]
         raise ClusterError(

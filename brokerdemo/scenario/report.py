@@ -14,10 +14,10 @@ from brokerdemo.observe.metrics import BUILT_IN, MOMENTS, OF_AWAITED_FAULTS
 from brokerdemo.observe.statements import answers
 from brokerdemo.observe.statements.wording import say
 from brokerdemo.observe.timeline import role_of, summary_of
+from brokerdemo.observe.waterfall import Paint
 from brokerdemo.scenario import comparison
 from brokerdemo.scenario.result import Result
 from brokerdemo.scenario.run import INTERRUPTED, Kind, Run
-from brokerdemo.scenario.table_lines import Paint
 from brokerdemo.scenario.thresholds import Sample, ThresholdVerdict, aggregate, is_maximum, shown, unit_of
 
 SKIPPED: Final = "replaced by external_thresholds"

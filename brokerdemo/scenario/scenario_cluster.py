@@ -108,19 +108,8 @@ class ScenarioCluster(Cluster):
             self._balancings.append(balance.Balancing(self._disturbed_ns, time.monotonic_ns(), self.view))
             self._disturbed_ns = None
 
-    async def restart(
-        self,
-        target: int | str,
-        *,
-        rolling: bool = False,
-        clean: bool = False,
-        within: str = LONGER,
-        down_for: str | None = None,
-        new_port: bool = False,
-    ) -> tuple[Restarted, ...]:
-        restarted = await super().restart(
-            target, rolling=rolling, clean=clean, within=within, down_for=down_for, new_port=new_port
-        )
+    async def restart(self, target: int | str, **options: Any) -> tuple[Restarted, ...]:
+        restarted = await super().restart(target, **options)
         self._restarts += restarted
         return restarted
 

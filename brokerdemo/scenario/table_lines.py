@@ -1,12 +1,12 @@
 """Draws the table of some results for the terminal, with a bar of each row's stages."""
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from typing import Final
 
+from brokerdemo.observe.waterfall import Paint
 from brokerdemo.scenario.failover_stages import STAGES, Stages
 from brokerdemo.scenario.table import Column, Table
 
-type Paint = Callable[[str, str], str]
 _GLYPHS: Final = {True: "░▒▓█·", False: ":+=#."}
 """A character for each stage, with and without Unicode."""
 _ROLES: Final = {"passed": "good", "failed": "bad", "not judged": "warn", "could not run": "bad", "stopped": "warn"}
