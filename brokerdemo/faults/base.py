@@ -303,7 +303,7 @@ class DiskFault(FaultKind):
     """A fault of the target's disk. It concerns heartbeats: a broker that a slow disk blocks gives up its session."""
 
     kind = group = method = need = part = "disk"
-    affects_link_or_disk = is_lasting = True
+    affects_link_or_disk = is_lasting = slows_records = True
     caption = "{name} of {who}"
     example: ClassVar[tuple[str, ...]] = ("disk", "--help")
     summary: ClassVar[str]
@@ -316,7 +316,3 @@ class DiskFault(FaultKind):
 
     def details(self) -> dict[str, Any]:
         return {"disk": {"kind": self.word(), "delay_ms": 0, **super().details()}}
-
-    @property
-    def slows_records(self) -> bool:
-        return True

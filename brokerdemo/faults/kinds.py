@@ -105,7 +105,7 @@ class Slow(LinkFault):
     delay_ms: int = 0
     jitter_ms: int = 0
 
-    key = kind = group = method = state = "slow"
+    key = kind = group = method = state = title = "slow"
     parameters, example = ("delay_ms", "jitter_ms"), ("slow", "1", "2", "50ms")
     name = label = "slow link"
     happens = "get[s|] slow links"
@@ -124,10 +124,6 @@ class Slow(LinkFault):
 
     def _words(self) -> dict[str, object]:
         return super()._words() | {"jitter": f" ± {self.jitter_ms}" if self.jitter_ms else ""}
-
-    @property
-    def title(self) -> str:
-        return self.kind
 
     @property
     def round_trip_ms(self) -> int:
@@ -197,7 +193,7 @@ class Corruption(LogFault, DiskFault):
     parameters, example = ("what", "lose_data", "seed"), ("disk", "leader:demo/0", "corrupt")
     summary = "damages a record, an index or a segment of one log, once"
     sentence = "the log of {partition} on {who} is damaged: {place}"
-    is_lasting = False
+    is_lasting = slows_records = False
     destroys_records = is_soaked = True
 
     def check(self) -> None:
@@ -205,10 +201,6 @@ class Corruption(LogFault, DiskFault):
             raise ClusterError(Code.USAGE, f"{self.what!r} is not a part of a log", "use record, index or segment")
         if (type(self.lose_data), type(self.seed or 0)) != (bool, int):
             raise ClusterError(Code.USAGE, f"{self.key}: lose_data must be a boolean, and seed a whole number")
-
-    @property
-    def slows_records(self) -> bool:
-        return False
 
 
 # --- requests
