@@ -111,12 +111,12 @@ class Feed:
         for viewer in self._viewers:
             viewer.notify(**message)
 
-    def _send(self, changes: Values, **message: Any) -> None:
+    def _send(self, changes: Values) -> None:
         """Send the open pages these changes, and those of the rows and the incidents."""
         if (summaries := self.view.recording.summaries()) is not self._sent_summaries:
             changes, self._sent_summaries = changes | differences(self._sent_summaries, summaries), summaries
         if changes:
-            self._notify(changes=changes, **message)
+            self._notify(changes=changes)
 
     async def run(self, *, until_down: bool = False) -> None:
         """Follow the cluster until cancelled. With `until_down`, return once the cluster has stopped."""

@@ -65,7 +65,7 @@ class Traffic:
         }
         watermarks = self._waiting_watermarks(leaders, values, now_ns)
         self.conditions = [
-            *_silent_members(named(values, "group"), leaders, values),
+            *_silent_members(named(values, "group"), leaders),
             *_copies(leaders, values),
             *watermarks,
             *_unreplicated_writes(values, {name for condition in watermarks for name in condition.subjects}),
@@ -106,7 +106,7 @@ class Traffic:
             yield t.PartitionsAre(names, t.PartitionState.TRANSACTION_OPEN)
 
 
-def _silent_members(groups: Values, leaders: Values, values: Values) -> Iterator[t.MemberSilent]:
+def _silent_members(groups: Values, leaders: Values) -> Iterator[t.MemberSilent]:
     """Yield the members that miss their heartbeats, and the demo consumers that are known to be dead or paused."""
     for name, group in groups.items():
         for member in group["members"]:

@@ -277,10 +277,6 @@ class GroupsOut(NamedTuple):
     resumed_ms: float | None = None
     """When the first heartbeat of a member reached the new coordinator, if that was much later."""
 
-    @property
-    def longest_ms(self) -> float:
-        return max(filter(None, (self.no_coordinator_ms, self.no_commits_ms, self.resumed_ms)))
-
 
 class OutageLasted(NamedTuple):
     """By the supervisor: the longest of these partitions' outages. If `is_slow`, only the prober's waits show it."""

@@ -796,7 +796,8 @@ def _(out, seen):
     since = Seen(seen.sequence, seen.t0 - (out.no_commits_ms or 0) / 1000, seen.ended, seen.t0)
     leaders = {state["leader"] for name in names for state in since.states(name)}
     has_lost_leader = -1 in leaders or any(map(since.may_be_down, leaders))
-    is_possible = out.longest_ms / 1000 <= seen.ended - seen.sequence.steps[0].began
+    longest_ms = max(filter(None, (out.no_coordinator_ms, out.no_commits_ms, out.resumed_ms)))
+    is_possible = longest_ms / 1000 <= seen.ended - seen.sequence.steps[0].began
     return is_possible and (has_lost_leader if out.no_coordinator_ms else since.may_be_stalled(names))
 
 
