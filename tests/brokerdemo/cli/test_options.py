@@ -136,7 +136,7 @@ CERTIFY = below("cluster.options", LISTENERS) | {
         "feed_per_s": 100,
     },
     "--fault kill_leader": {"faults": ("kill_leader",), "are_faults_chosen": True},
-    "--check true": {"check": "true"},
+    "--check true": {"service.check": "true"},
     "--brokers 4": {"brokers": 4},
     "--within 7s --stop-within 9s": {"within_ms": 7000, "stop_within_ms": 9000},
     "--script": {"is_script": True},
