@@ -3,11 +3,11 @@
 import enum
 import json
 from collections.abc import Callable, Iterable, Mapping
+from dataclasses import MISSING, dataclass, field, fields
 from functools import lru_cache, wraps
-from typing import cast
+from typing import Any, ClassVar, Self, cast
 
 VALUE_VERSION = 1
-_MISSING = sentinel("_MISSING")
 
 
 class ZnodeValueError(ValueError):
@@ -27,10 +27,15 @@ class ZnodeValueError(ValueError):
         return self.key == "version" and isinstance(self.value, int) and self.value > VALUE_VERSION
 
 
-def to_json(extra: Mapping[str, object], **fields: object) -> bytes:
-    overlap = extra.keys() & fields.keys()
+def to_json(extra: Mapping[str, object], **known: object) -> bytes:
+    overlap = extra.keys() & known.keys()
     assert not overlap, f"known fields {sorted(overlap)} among the unknown ones"
-    return json.dumps({"version": VALUE_VERSION, **fields, **extra}, separators=(",", ":")).encode()
+    return json.dumps({"version": VALUE_VERSION, **known, **extra}, separators=(",", ":")).encode()
+
+
+def non_empty(**optional: object) -> dict[str, object]:
+    """Return the optional fields that are stored: those that are not None, 0 or empty."""
+    return {key: value for key, value in optional.items() if value}
 
 
 def cached_by_value[Decode: Callable[..., object]](size: int) -> Callable[[Decode], Decode]:
@@ -81,19 +86,19 @@ class Reader:
     def __contains__(self, key: str) -> bool:
         return key in self._fields
 
-    def take(self, key: str, default: object = _MISSING) -> object:
+    def take(self, key: str, default: object = MISSING) -> object:
         value = self._fields.pop(key, default)
-        if value is _MISSING:
+        if value is MISSING:
             raise ZnodeValueError(self._znode, self._prefix + key, None, "the field is missing")
         return value
 
-    def whole(self, key: str, minimum: int, default: object = _MISSING) -> int:
+    def whole(self, key: str, minimum: int, default: object = MISSING) -> int:
         value = self.take(key, default)
         if not isinstance(value, int) or isinstance(value, bool) or value < minimum:
             raise ZnodeValueError(self._znode, self._prefix + key, value, f"expected an integer of at least {minimum}")
         return value
 
-    def text(self, key: str, default: object = _MISSING) -> str:
+    def text(self, key: str, default: object = MISSING) -> str:
         value = self.take(key, default)
         if not isinstance(value, str):
             raise ZnodeValueError(self._znode, self._prefix + key, value, "expected a string")
@@ -110,7 +115,7 @@ class Reader:
             raise ZnodeValueError(self._znode, self._prefix + key, value, "expected true or false")
         return value
 
-    def ids(self, key: str, default: object = _MISSING) -> tuple[int, ...]:
+    def ids(self, key: str, default: object = MISSING) -> tuple[int, ...]:
         value = self.take(key, default)
         if not isinstance(value, Iterable) or isinstance(value, str | bytes):
             raise ZnodeValueError(self._znode, self._prefix + key, value, "expected a list of broker ids")
@@ -123,13 +128,13 @@ class Reader:
             found.append(item)
         return tuple(found)
 
-    def objects(self, key: str, default: object) -> dict[str, object]:
-        value = self.take(key, _MISSING if default is None else default)
+    def objects(self, key: str, default: object = MISSING) -> dict[str, object]:
+        value = self.take(key, default)
         if not isinstance(value, dict):
             raise ZnodeValueError(self._znode, self._prefix + key, value, "expected a JSON object")
         return value
 
-    def items(self, key: str, wanted: str, default: object = _MISSING) -> list[Reader]:
+    def items(self, key: str, wanted: str, default: object = MISSING) -> list[Reader]:
         """Take a list of objects and return a `Reader` for each. `wanted` describes them in an error message."""
         value = self.take(key, default)
         if not isinstance(value, list):
@@ -138,3 +143,24 @@ class Reader:
 
     def rest(self) -> dict[str, object]:
         return self._fields
+
+
+@dataclass(frozen=True, slots=True)
+class FlatRecord:
+    """The base of a value with only strings and whole numbers from 0 up. A field with a default may be missing."""
+
+    ZNODE: ClassVar[str]
+    extra: Mapping[str, object] = field(default_factory=dict, kw_only=True)
+
+    def encode(self) -> bytes:
+        return to_json(self.extra, **{own.name: getattr(self, own.name) for own in fields(self) if own.name != "extra"})
+
+    @classmethod
+    def decode(cls, value: bytes, znode: str = "") -> Self:
+        read = Reader(znode or cls.ZNODE, value)
+        known: dict[str, Any] = {
+            own.name: read.text(own.name, own.default) if own.type is str else read.whole(own.name, 0, own.default)
+            for own in fields(cls)
+            if own.name != "extra"
+        }
+        return cls(**known, extra=read.rest())

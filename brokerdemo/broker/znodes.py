@@ -34,7 +34,7 @@ from dataclasses import asdict, dataclass, field, replace
 from typing import NamedTuple
 from urllib.parse import quote, unquote
 
-from brokerdemo.broker.znode_value import Reader, ZnodeValueError, cached_by_value, to_json
+from brokerdemo.broker.znode_value import FlatRecord, Reader, ZnodeValueError, cached_by_value, non_empty, to_json
 from brokerdemo.common.listeners import (
     PLAINTEXT,
     SECURE_LISTENERS,
@@ -204,59 +204,27 @@ def check_topic_name(name: str, others: Iterable[str] = ()) -> None:
 
 
 @dataclass(frozen=True, slots=True)
-class Master:
+class Master(FlatRecord):
     """The value of /master: the current controller. `incarnation` distinguishes processes with the same broker id."""
 
+    ZNODE = MASTER
     broker: int
     controller_epoch: int
+    host: str = field(default="", kw_only=True)
+    port: int = field(default=0, kw_only=True)
     owner: str
     incarnation: str
-    host: str = ""
-    port: int = 0
-    extra: Mapping[str, object] = field(default_factory=dict)
-
-    def encode(self) -> bytes:
-        return to_json(
-            self.extra,
-            broker=self.broker,
-            controller_epoch=self.controller_epoch,
-            host=self.host,
-            port=self.port,
-            owner=self.owner,
-            incarnation=self.incarnation,
-        )
-
-    @classmethod
-    def decode(cls, value: bytes, znode: str = MASTER) -> Master:
-        read = Reader(znode, value)
-        return cls(
-            read.whole("broker", 0),
-            read.whole("controller_epoch", 0),
-            read.text("owner"),
-            read.text("incarnation"),
-            read.text("host", ""),
-            read.whole("port", 0, 0),
-            read.rest(),
-        )
 
 
 @dataclass(frozen=True, slots=True)
-class MasterEpoch:
+class MasterEpoch(FlatRecord):
     """The value of /master_epoch: the controller epoch, incremented in the multi that creates /master.
 
     Every write by the controller checks this znode's data version.
     """
 
+    ZNODE = MASTER_EPOCH
     epoch: int
-    extra: Mapping[str, object] = field(default_factory=dict)
-
-    def encode(self) -> bytes:
-        return to_json(self.extra, epoch=self.epoch)
-
-    @classmethod
-    def decode(cls, value: bytes, znode: str = MASTER_EPOCH) -> MasterEpoch:
-        read = Reader(znode, value)
-        return cls(read.whole("epoch", 0), read.rest())
 
 
 @dataclass(frozen=True, slots=True)
@@ -311,18 +279,14 @@ class Worker:
 
     def encode(self) -> bytes:
         endpoints = format_endpoints(self.endpoints)
-        optional = {"secure_port": self.secure_port, "intact_since": self.intact_since, "endpoints": endpoints}
-        optional |= {"loopback": int(self.is_bound_to_loopback), "clean_since": self.clean_since}
-        optional = {key: value for key, value in optional.items() if value}
+        optional = non_empty(secure_port=self.secure_port, intact_since=self.intact_since, endpoints=endpoints)
+        optional |= non_empty(loopback=int(self.is_bound_to_loopback), clean_since=self.clean_since)
         fields = {"host": self.host, "port": self.port, "rack": self.rack}
         return to_json(self.extra, **fields, owner=self.owner, incarnation=self.incarnation, **optional)
 
     @classmethod
     def decode(cls, value: bytes, znode: str = WORKERS) -> Worker:
         read = Reader(znode, value)
-        intact_since = read.whole("intact_since", THIS_REGISTRATION, 0)
-        clean_since = read.whole("clean_since", THIS_REGISTRATION, 0)
-        is_bound_to_loopback = bool(read.whole("loopback", 0, 0))
         text = read.text("endpoints", "")
         try:
             endpoints = parse_endpoints(text)
@@ -335,11 +299,11 @@ class Worker:
             read.text("owner", ""),
             read.text("incarnation", ""),
             read.whole("secure_port", 0, 0),
-            read.rest(),
-            intact_since,
-            endpoints,
-            is_bound_to_loopback,
-            clean_since,
+            intact_since=read.whole("intact_since", THIS_REGISTRATION, 0),
+            endpoints=endpoints,
+            is_bound_to_loopback=bool(read.whole("loopback", 0, 0)),
+            clean_since=read.whole("clean_since", THIS_REGISTRATION, 0),
+            extra=read.rest(),
         )
 
 
@@ -353,7 +317,7 @@ class DataDirectory:
     clean_since: int = 0
 
     def encode(self) -> bytes:
-        optional = {"clean_since": self.clean_since} if self.clean_since else {}
+        optional = non_empty(clean_since=self.clean_since)
         return to_json(self.extra, incarnation=self.incarnation, intact_since=self.intact_since, **optional)
 
     @classmethod
@@ -364,19 +328,11 @@ class DataDirectory:
 
 
 @dataclass(frozen=True, slots=True)
-class ClusterId:
+class ClusterId(FlatRecord):
     """The value of /cluster_id, which the first broker writes once."""
 
+    ZNODE = CLUSTER_ID
     id: str
-    extra: Mapping[str, object] = field(default_factory=dict)
-
-    def encode(self) -> bytes:
-        return to_json(self.extra, id=self.id)
-
-    @classmethod
-    def decode(cls, value: bytes, znode: str = CLUSTER_ID) -> ClusterId:
-        read = Reader(znode, value)
-        return cls(read.text("id"), read.rest())
 
 
 @dataclass(frozen=True, slots=True)
@@ -464,18 +420,14 @@ class Topic:
             }
             for p, a in sorted(self.partitions.items())
         }
-        extra = dict(self.extra)
-        if self.request is not None:
-            extra["request"] = asdict(self.request)
-        if self.first_leader_epoch:
-            extra["first_leader_epoch"] = self.first_leader_epoch
-        if self.hashed_partitions:
-            extra["hashed_partitions"] = self.hashed_partitions
-        if self.placed_without:
-            extra["placed_without"] = list(self.placed_without)
-        if self.grows_to:
-            extra["grows_to"] = self.grows_to
-        return to_json(extra, topic_id=self.topic_id, partitions=partitions)
+        optional = non_empty(
+            request=self.request and asdict(self.request),
+            first_leader_epoch=self.first_leader_epoch,
+            hashed_partitions=self.hashed_partitions,
+            placed_without=self.placed_without,
+            grows_to=self.grows_to,
+        )
+        return to_json({**self.extra, **optional}, topic_id=self.topic_id, partitions=partitions)
 
     @classmethod
     @cached_by_value(8)  # a large topic is expensive to decode, and rarely changes between two reads
@@ -691,35 +643,26 @@ class PartitionState:
             raise ZnodeValueError(znode, "leader", leader, f"not in the ISR {list(isr)}")
         if not isr:
             raise ZnodeValueError(znode, "isr", [], "an ISR is never empty: the last one is kept when all are gone")
-        former = _by_broker(znode, "former_isr", read.objects("former_isr", {}), _former_member)
-        log_ends = _by_broker(znode, "log_ends", read.objects("log_ends", {}), _log_end) if "log_ends" in read else None
-        topic_id, loss = read.text("topic_id", ""), read.whole("loss_epoch", 0, 0)
-        elr = read.ids("elr") if "elr" in read else None
         last_leader = read.whole("last_leader", 0) if "last_leader" in read else None
-        if leader != NO_LEADER:
-            last_leader = (
-                None  # an operator, or the controller of an earlier release, has elected one and left the field
-            )
         # An operator may have changed the leader or the ISR, and left the field.
         followers = () if leader == NO_LEADER else set(isr) - {leader}
-        handover = _handover(znode, read.take("handover")).among(followers) if "handover" in read else None
-        damaged, checked = _by_broker(znode, "damaged", read.objects("damaged", {}), _damage), read.ids("checked", ())
         return cls(
             leader,
             leader_epoch,
             isr,
             controller_epoch,
             epochs,
-            topic_id,
-            read.rest(),
-            former,
-            log_ends,
-            loss,
-            elr,
-            last_leader,
-            handover,
-            damaged,
-            checked,
+            former_isr=_by_broker(znode, read, "former_isr", _former_member),
+            log_ends=_by_broker(znode, read, "log_ends", _log_end) if "log_ends" in read else None,
+            topic_id=read.text("topic_id", ""),
+            loss_epoch=read.whole("loss_epoch", 0, 0),
+            elr=read.ids("elr") if "elr" in read else None,
+            # An operator, or the controller of an earlier release, may have elected a leader and left the field.
+            last_leader=last_leader if leader == NO_LEADER else None,
+            handover=_handover(znode, read.take("handover")).among(followers) if "handover" in read else None,
+            damaged=_by_broker(znode, read, "damaged", _damage),
+            checked=read.ids("checked", ()),
+            extra=read.rest(),
         )
 
 
@@ -772,11 +715,11 @@ def _log_end(read: Reader) -> LogEnd:
 
 
 def _by_broker[Record: (FormerMember, LogEnd, Damage)](
-    znode: str, key: str, objects: Mapping[str, object], decode: Callable[[Reader], Record]
+    znode: str, outer: Reader, key: str, decode: Callable[[Reader], Record]
 ) -> dict[int, Record]:
     """Decode a JSON object that maps broker ids to records."""
     records: dict[int, Record] = {}
-    for name, value in objects.items():
+    for name, value in outer.objects(key, {}).items():
         broker, read = parse_id(name), Reader(znode, value, f"{key}.{name}.")
         if broker is None:
             raise ZnodeValueError(znode, f"{key}.{name}", name, "a broker id is a whole number from 0 up")
@@ -814,9 +757,8 @@ class DeletedTopics:
         )
 
     def encode(self) -> bytes:
-        optional = {"names": list(self.names), "unnamed_leader_epoch": self.unnamed_leader_epoch}
-        present = {field_name: value for field_name, value in optional.items() if value}
-        return to_json(self.extra, next_leader_epoch=self.next_leader_epoch, **present)
+        optional = non_empty(names=self.names, unnamed_leader_epoch=self.unnamed_leader_epoch)
+        return to_json(self.extra, next_leader_epoch=self.next_leader_epoch, **optional)
 
     @classmethod
     def decode(cls, value: bytes, znode: str = DELETE_TOPICS) -> DeletedTopics:
@@ -861,7 +803,7 @@ class Config:
     def decode(cls, value: bytes, znode: str = CONFIG_CLUSTER) -> Config:
         read = Reader(znode, value)
         settings: dict[str, str] = {}
-        for key, setting in read.objects("config", None).items():
+        for key, setting in read.objects("config").items():
             if isinstance(setting, bool):
                 settings[key] = "true" if setting else "false"
             elif isinstance(setting, str | int | float):
@@ -872,19 +814,11 @@ class Config:
 
 
 @dataclass(frozen=True, slots=True)
-class ProducerIdBlock:
+class ProducerIdBlock(FlatRecord):
     """The value of /producer_ids: all ids from `next_id` on are free. Brokers reserve them in blocks."""
 
+    ZNODE = PRODUCER_IDS
     next_id: int
-    extra: Mapping[str, object] = field(default_factory=dict)
-
-    def encode(self) -> bytes:
-        return to_json(self.extra, next_id=self.next_id)
-
-    @classmethod
-    def decode(cls, value: bytes, znode: str = PRODUCER_IDS) -> ProducerIdBlock:
-        read = Reader(znode, value)
-        return cls(read.whole("next_id", 0), read.rest())
 
 
 @dataclass(frozen=True, slots=True)

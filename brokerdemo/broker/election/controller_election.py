@@ -78,7 +78,9 @@ class ControllerElection:
     async def _claim(self, current: ControllerEpoch, *first: coordination.Delete) -> ControllerEpoch | None:
         """Create /master and increment the epoch in one multi. Return None if that fails or its outcome is unknown."""
         won, worker = ControllerEpoch(current.epoch + 1, current.version + 1), self._worker
-        master = Master(self._broker_id, won.epoch, worker.owner, worker.incarnation, worker.host, worker.port)
+        master = Master(
+            self._broker_id, won.epoch, worker.owner, worker.incarnation, host=worker.host, port=worker.port
+        )
         create = coordination.Create(znodes.MASTER, master.encode(), ephemeral=True)
         increment = coordination.Set(znodes.MASTER_EPOCH, MasterEpoch(won.epoch).encode(), current.version)
         try:

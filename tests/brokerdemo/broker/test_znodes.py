@@ -23,7 +23,7 @@ from brokerdemo.broker.znodes import (
 
 TABLE = [
     (
-        Master(2, 3, "o", "i", "127.0.0.1", 9092),
+        Master(2, 3, "o", "i", host="127.0.0.1", port=9092),
         b'{"version":1,"broker":2,"controller_epoch":3,"host":"127.0.0.1","port":9092,"owner":"o","incarnation":"i"}',
     ),
     (MasterEpoch(3), b'{"version":1,"epoch":3}'),
