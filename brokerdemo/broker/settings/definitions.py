@@ -66,6 +66,18 @@ def _replica_selector(text: str) -> str:
 
 SETTINGS = ConfigDef()
 
+
+def _define_for_cluster[T](name: str, default: T, parse: Validator[T], does: str) -> Setting[T]:
+    """Define a setting that has one value for the whole cluster."""
+    return SETTINGS.define(name, default, parse, (CLUSTER,), does)
+
+
+def _define_for_topics(name: str, default: int, parse: Validator[int], does: str, broker_setting: str) -> Setting[int]:
+    """Define a topic setting, and the documented broker setting that is its default for all topics."""
+    SETTINGS.define(broker_setting, default, parse, (CLUSTER, BROKER), f"The default of {name} for all topics.")
+    return SETTINGS.define(name, default, parse, (TOPIC,), does, broker_setting=broker_setting)
+
+
 LOG_LEVEL = SETTINGS.define(
     "log.level",
     "info",
@@ -87,11 +99,10 @@ REASSIGN_DELAY_MS = SETTINGS.define(
     (CLUSTER, TOPIC),
     "How long a broker may be down before its replicas are moved to other brokers; 0 is immediately, and -1 never.",
 )
-REASSIGN_THROTTLE_RATE = SETTINGS.define(
+REASSIGN_THROTTLE_RATE = _define_for_cluster(
     "reassign.throttle.rate",
     UNTHROTTLED,
     Validator(parse_rate, ConfigType.LONG),
-    (CLUSTER,),
     "The bytes per second, or a rate like 10MB/s, of each broker in the controller's own moves; -1 means no limit.",
 )
 THROTTLED_RATE = {
@@ -114,27 +125,24 @@ THROTTLED_REPLICAS = {
     )
     for side in THROTTLED_RATE
 }
-AUTO_LEADER_REBALANCE = SETTINGS.define(
+AUTO_LEADER_REBALANCE = _define_for_cluster(
     "auto.leader.rebalance.enable",
     True,
     boolean,
-    (CLUSTER,),
     "Return leadership to a partition's preferred replica once it is back in sync.",
 )
 # librdkafka may wait this long (reconnect.backoff.max.ms) before it reconnects to a broker that was unreachable.
 # Returning leadership to that broker any sooner would make records wait for the reconnect.
-LEADER_IMBALANCE_CHECK_INTERVAL_S = SETTINGS.define(
+LEADER_IMBALANCE_CHECK_INTERVAL_S = _define_for_cluster(
     "leader.imbalance.check.interval.seconds",
     10,
     integer(0, DAY_MS // 1000),
-    (CLUSTER,),
     "How long a restarted broker must be up before it gets its preferred leaderships back.",
 )
-AUTO_REPLICA_REBALANCE = SETTINGS.define(
+AUTO_REPLICA_REBALANCE = _define_for_cluster(
     "auto.replica.rebalance.enable",
     True,
     boolean,
-    (CLUSTER,),
     "Move a share of the replicas to a broker that has none, or that was down while replicas were placed.",
 )
 BROKER_RACK = SETTINGS.define(
@@ -144,11 +152,10 @@ BROKER_RACK = SETTINGS.define(
     (BROKER,),
     "The broker's rack. The replicas of a partition are spread across racks.",
 )
-REPLICA_SELECTOR = SETTINGS.define(
+REPLICA_SELECTOR = _define_for_cluster(
     "replica.selector.class",
     "",
     Validator(_replica_selector, ConfigType.STRING),
-    (CLUSTER,),
     f"With {RACK_AWARE_SELECTOR}, consumers fetch from a replica in their client.rack.",
 )
 ADVERTISED_LISTENERS = SETTINGS.define(
@@ -167,72 +174,63 @@ CONNECTIONS_MAX_IDLE_MS = SETTINGS.define(
     "Close a client's connection when it has had no request in progress for this long; -1 keeps it open.",
 )
 # Kafka's default is 55 MiB.
-FETCH_MAX_BYTES = SETTINGS.define(
+FETCH_MAX_BYTES = _define_for_cluster(
     "fetch.max.bytes",
     INT32_MAX,
     integer(1024, INT32_MAX),
-    (CLUSTER,),
     "The most record bytes in a response to a fetch. A larger first batch is still returned.",
 )
 
-AUTO_CREATE_TOPICS = SETTINGS.define(
+AUTO_CREATE_TOPICS = _define_for_cluster(
     "auto.create.topics.enable",
     True,
     boolean,
-    (CLUSTER,),
     "Create a topic automatically when a client first requests it.",
 )
-AUTO_CREATE_TOPICS_WAIT = SETTINGS.define(
+AUTO_CREATE_TOPICS_WAIT = _define_for_cluster(
     "auto.create.topics.wait.enable",
     True,
     boolean,
-    (CLUSTER,),
     "Answer the request that creates a topic automatically with that topic. If false, it gets an error, as in Kafka.",
 )
-NUM_PARTITIONS = SETTINGS.define(
+NUM_PARTITIONS = _define_for_cluster(
     "num.partitions",
     1,
     integer(1, PARTITIONS_MAX),
-    (CLUSTER,),
     "The default number of partitions of a new topic.",
 )
-DEFAULT_REPLICATION_FACTOR = SETTINGS.define(
+DEFAULT_REPLICATION_FACTOR = _define_for_cluster(
     "default.replication.factor",
     3,
     integer(1, 100),
-    (CLUSTER,),
     "The default replication factor, capped at the number of live brokers. A topic grows to it as they return.",
 )
-OFFSETS_TOPIC_NUM_PARTITIONS = SETTINGS.define(
+OFFSETS_TOPIC_NUM_PARTITIONS = _define_for_cluster(
     "offsets.topic.num.partitions",
     8,
     integer(1, 1000),
-    (CLUSTER,),
     "The number of partitions of __consumer_offsets, which is created when a client first looks for a coordinator.",
 )
 # This is also long enough for a client to fetch its topics' metadata. kafka-python 3.0.12 joins without waiting for it,
 # and stays without partitions if the metadata arrives during the assignment.
-GROUP_INITIAL_REBALANCE_DELAY_MS = SETTINGS.define(
+GROUP_INITIAL_REBALANCE_DELAY_MS = _define_for_cluster(
     "group.initial.rebalance.delay.ms",
     300,
     integer(0, INT32_MAX),
-    (CLUSTER,),
     "How long an empty consumer group waits for more members before its first rebalance.",
 )
 # Kafka's default is 5000. Members see each change at their next heartbeat, so this sets the speed of a rebalance.
-GROUP_CONSUMER_HEARTBEAT_INTERVAL_MS = SETTINGS.define(
+GROUP_CONSUMER_HEARTBEAT_INTERVAL_MS = _define_for_cluster(
     "group.consumer.heartbeat.interval.ms",
     1000,
     integer(1, 60_000),
-    (CLUSTER,),
     "The heartbeat interval with group.protocol=consumer. Members receive their assignments with heartbeats.",
 )
 # Kafka's default is 45000. The partitions of a dead member are not consumed for this long.
-GROUP_CONSUMER_SESSION_TIMEOUT_MS = SETTINGS.define(
+GROUP_CONSUMER_SESSION_TIMEOUT_MS = _define_for_cluster(
     "group.consumer.session.timeout.ms",
     10_000,
     integer(1, 1_800_000),
-    (CLUSTER,),
     "The session timeout with group.protocol=consumer: a member without a heartbeat for this long is removed.",
 )
 CONSUMER_HEARTBEAT_INTERVAL_MS, CONSUMER_SESSION_TIMEOUT_MS = (
@@ -262,91 +260,79 @@ def _assignors(text: str) -> str:
     return ",".join(dict.fromkeys(names))
 
 
-GROUP_REBALANCE_PROTOCOLS = SETTINGS.define(
+GROUP_REBALANCE_PROTOCOLS = _define_for_cluster(
     "group.coordinator.rebalance.protocols",
     "classic,consumer",
     Validator(_rebalance_protocols, ConfigType.LIST),
-    (CLUSTER,),
     "Without consumer, a client with group.protocol=consumer fails. streams has no effect.",
 )
-GROUP_CONSUMER_ASSIGNORS = SETTINGS.define(
+GROUP_CONSUMER_ASSIGNORS = _define_for_cluster(
     "group.consumer.assignors",
     "uniform,range",
     Validator(_assignors, ConfigType.LIST),
-    (CLUSTER,),
     "The assignors that members may request with group.protocol=consumer. The first is the default.",
 )
-GROUP_MIGRATION_POLICY = SETTINGS.define(
+GROUP_MIGRATION_POLICY = _define_for_cluster(
     "group.consumer.migration.policy",
     "bidirectional",
     one_of("bidirectional", "upgrade", "downgrade", "disabled"),
-    (CLUSTER,),
     "Whether a group with members may change to the consumer protocol (upgrade), and back (downgrade).",
 )
 # Kafka's default is ten minutes.
-OFFSETS_RETENTION_CHECK_INTERVAL_MS = SETTINGS.define(
+OFFSETS_RETENTION_CHECK_INTERVAL_MS = _define_for_cluster(
     "offsets.retention.check.interval.ms",
     60_000,
     integer(1, INT64_MAX),
-    (CLUSTER,),
     "How often groups are checked for offsets.retention.minutes.",
 )
-OFFSETS_RETENTION_MINUTES = SETTINGS.define(
+OFFSETS_RETENTION_MINUTES = _define_for_cluster(
     "offsets.retention.minutes",
     7 * 24 * 60,
     integer(1, INT32_MAX),
-    (CLUSTER,),
     "How long a consumer group and its offsets are kept once it has no members and no commits.",
 )
-TRANSACTIONS_TOPIC_NUM_PARTITIONS = SETTINGS.define(
+TRANSACTIONS_TOPIC_NUM_PARTITIONS = _define_for_cluster(
     "transaction.state.log.num.partitions",
     8,
     integer(1, 1000),
-    (CLUSTER,),
     "The number of partitions of __transaction_state, which is created when a client first uses transactions.",
 )
-TRANSACTION_MAX_TIMEOUT_MS = SETTINGS.define(
+TRANSACTION_MAX_TIMEOUT_MS = _define_for_cluster(
     "transaction.max.timeout.ms",
     900_000,
     integer(1, INT32_MAX),
-    (CLUSTER,),
     "The largest transaction.timeout.ms that a producer may use.",
 )
 # Kafka's default is seven days.
-TRANSACTIONAL_ID_EXPIRATION_MS = SETTINGS.define(
+TRANSACTIONAL_ID_EXPIRATION_MS = _define_for_cluster(
     "transactional.id.expiration.ms",
     -1,
     integer(-1, INT32_MAX),
-    (CLUSTER,),
     "Forget a transactional id that has had no transaction for this long; -1 keeps it forever.",
 )
-TRANSACTION_VERSION = SETTINGS.define(
+TRANSACTION_VERSION = _define_for_cluster(
     "transaction.version",
     1,
     integer(0, 2),
-    (CLUSTER,),
     "With 2, clients that can do so use the transaction protocol of Kafka 4 (KIP-890). 0 is the same as 1.",
 )
-LEGACY_API_VERSIONS = SETTINGS.define(
+LEGACY_API_VERSIONS = _define_for_cluster(
     "legacy.api.versions.enable",
     True,
     boolean,
-    (CLUSTER,),
     "Serve the request versions that Kafka 4 has removed (KIP-896), which clients older than Kafka 2.1 may need.",
 )
-LEGACY_CONFIGS = SETTINGS.define(
+LEGACY_CONFIGS = _define_for_cluster(
     "legacy.configs.enable",
     True,
     boolean,
-    (CLUSTER,),
     "Accept the settings that Kafka 4 rejects: segments below 1 MiB (KIP-1030), and those of old message formats.",
 )
 INTERNAL_REPLICATION_FACTORS = {
-    topic: SETTINGS.define(
+    topic: _define_for_cluster(
         name,
         DEFAULT_REPLICATION_FACTOR.default,
         DEFAULT_REPLICATION_FACTOR.parse,
-        (CLUSTER,),
         f"If set, replaces default.replication.factor for {topic}.",
     )
     for topic, name in (
@@ -354,11 +340,10 @@ INTERNAL_REPLICATION_FACTORS = {
         (TRANSACTIONS_TOPIC, "transaction.state.log.replication.factor"),
     )
 }
-TRANSACTIONS_TOPIC_MIN_ISR = SETTINGS.define(
+TRANSACTIONS_TOPIC_MIN_ISR = _define_for_cluster(
     "transaction.state.log.min.isr",
     2,
     integer(1, 100),
-    (CLUSTER,),
     "If set, replaces min.insync.replicas for __transaction_state.",
 )
 MIN_INSYNC_REPLICAS = SETTINGS.define(
@@ -368,20 +353,12 @@ MIN_INSYNC_REPLICAS = SETTINGS.define(
     (CLUSTER, TOPIC),
     "With acks=all, writes are rejected while fewer replicas are in sync. Capped at the replication factor.",
 )
-REPLICA_LAG_TIME_MAX_MS = SETTINGS.define(
+REPLICA_LAG_TIME_MAX_MS = _define_for_cluster(
     "replica.lag.time.max.ms",
     10_000,
     integer(100, DAY_MS),
-    (CLUSTER,),
     "A follower that has not caught up for this long is removed from the ISR.",
 )
-
-
-def _define_for_topics(name: str, default: int, parse: Validator[int], does: str, broker_setting: str) -> Setting[int]:
-    """Define a topic setting, and the documented broker setting that is its default for all topics."""
-    SETTINGS.define(broker_setting, default, parse, (CLUSTER, BROKER), f"The default of {name} for all topics.")
-    return SETTINGS.define(name, default, parse, (TOPIC,), does, broker_setting=broker_setting)
-
 
 RETENTION_MS = _define_for_topics(
     "retention.ms",
@@ -637,16 +614,16 @@ _TUNING = {
     "zookeeper.connection.timeout.ms": 18_000,
 }
 for _name, _number in _TUNING.items():
-    SETTINGS.define(_name, _number, integer(-1, INT64_MAX), (CLUSTER,), "")
+    _define_for_cluster(_name, _number, integer(-1, INT64_MAX), "")
 WITHOUT_EFFECT = frozenset([*_TUNING, *(broker_setting for *_, broker_setting, _ in _UNREAD if broker_setting)])
 """The broker settings that are stored and reported to admin clients, but that nothing reads."""
 
 GROUP_MIN_SESSION_TIMEOUT_MS, CONSUMER_MIN_SESSION_TIMEOUT_MS, CONSUMER_MIN_HEARTBEAT_INTERVAL_MS = (
-    SETTINGS.define(f"group.{_name}", 0, integer(0, INT32_MAX), (CLUSTER,), "")
+    _define_for_cluster(f"group.{_name}", 0, integer(0, INT32_MAX), "")
     for _name in ("min.session.timeout.ms", "consumer.min.session.timeout.ms", "consumer.min.heartbeat.interval.ms")
 )
 GROUP_MAX_SESSION_TIMEOUT_MS, CONSUMER_MAX_SESSION_TIMEOUT_MS, CONSUMER_MAX_HEARTBEAT_INTERVAL_MS = (
-    SETTINGS.define(_name, _number, integer(1, INT32_MAX), (CLUSTER,), "")
+    _define_for_cluster(_name, _number, integer(1, INT32_MAX), "")
     for _name, _number in (
         ("group.max.session.timeout.ms", 1_800_000),
         ("group.consumer.max.session.timeout.ms", 1_800_000),
@@ -654,8 +631,8 @@ GROUP_MAX_SESSION_TIMEOUT_MS, CONSUMER_MAX_SESSION_TIMEOUT_MS, CONSUMER_MAX_HEAR
     )
 )
 # These are accepted with the one value that applies here.
-SETTINGS.define("delete.topic.enable", True, only(True), (CLUSTER,), "Topics can be deleted; only true is accepted.")
-SETTINGS.define("authorizer.class.name", "", only("", "ACLs"), (CLUSTER,), "")
+_define_for_cluster("delete.topic.enable", True, only(True), "Topics can be deleted; only true is accepted.")
+_define_for_cluster("authorizer.class.name", "", only("", "ACLs"), "")
 _FIXED: dict[str, Value] = {
     "controlled.shutdown.enable": True,
     "log.cleaner.enable": True,
@@ -664,7 +641,7 @@ _FIXED: dict[str, Value] = {
     "socket.request.max.bytes": FRAME_BYTES_MAX,
 }
 for _name, _default in _FIXED.items():
-    SETTINGS.define(_name, _default, only(_default), (CLUSTER,), "")
+    _define_for_cluster(_name, _default, only(_default), "")
 
 # Read-only settings that describe how the broker was started. Tools also read Kafka's version here.
 BROKER_ID = SETTINGS.define("broker.id", -1, integer(-1, INT32_MAX), (), "The broker's id.")
