@@ -289,7 +289,7 @@ class Broker:
             request_log=request_log,
         )
         self._channel.take_sample = partial(sample_of, self._apis)
-        nursery.start_soon(HangingTransactions(self._apis, brokers).run)
+        nursery.start_soon(HangingTransactions(self._apis).run)
         nursery.start_soon(self.replicas.checker.run, brokers.ask_replica)
 
     async def _end_on_stop(self, everything: trio.CancelScope) -> None:

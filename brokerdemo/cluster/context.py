@@ -12,7 +12,6 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from pathlib import Path
 from typing import Any
 
 from brokerdemo.cluster import deletions, lost_records, state_dir, targets
@@ -123,17 +122,12 @@ class ClusterContext:
         """True if the supervisor runs the coordination service itself."""
         return self.options.connect is None
 
-    @property
-    def data_root(self) -> Path:
-        """The directory that holds the data of the brokers and of the coordination server."""
-        return self.data.root
-
     def new_broker(self, broker_id: int, rack: str) -> LocalBroker:
         """Create a broker with the next port, and add it to this host without starting it."""
         options = self.options
         port_place = self.brokers.next_place
         directory = self.paths.broker_dir(broker_id)
-        data_dir = self.data_root / "brokers" / str(broker_id) / "data"
+        data_dir = self.data.root / "brokers" / str(broker_id) / "data"
         broker_options: dict[str, Any] = {
             "broker_id": broker_id,
             "host": options.host,

@@ -82,7 +82,8 @@ class Follower:
 
     async def __anext__(self) -> Record:
         await trio.lowlevel.checkpoint_if_cancelled()
-        record = await self._log.next_record(self._wanted)
+        await self._log.wait_change(after=self._wanted - 1)
+        record = self._log.record(self._wanted)
         self._wanted += 1
         return record
 
@@ -179,12 +180,6 @@ class EventLog:
     def follow(self, since: int) -> Follower:
         """Return an endless iterator over the records after `since`, skipping any that are no longer in memory."""
         return Follower(self, max(since + 1, self.first_seq))
-
-    async def next_record(self, wanted: int) -> Record:
-        """Wait for the record whose `seq` is `wanted`. Raise FellBehindError if it was dropped from memory."""
-        while wanted > self.last_seq:
-            await self._lot.park()
-        return self.record(wanted)
 
     def record(self, seq: int) -> Record:
         """Return a record that has been appended. Raise FellBehindError if it was dropped from memory."""

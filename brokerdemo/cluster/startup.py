@@ -275,7 +275,7 @@ class Startup:
             self._context.brokers.connect = self._options.connect
             self._context.brokers.service_up.set()
             return
-        data = self._context.data_root / "coordination"
+        data = self._context.data.root / "coordination"
         log = self._context.paths.state_dir / "coordination.log"
         ensemble = self._context.ensemble
         for name in [COORDINATION] if ensemble is None else ensemble.names:

@@ -177,11 +177,8 @@ class Supervisor:
                     Code.BUG, f"the start failed: {error!r}", "this is a bug", f"read {self._paths.supervisor_log}"
                 )
             answer = {"ok": False, "error": known.to_json()}
-        is_delivered = False
-        if answer["ok"]:
-            is_delivered = await self._deliver(launcher, answer)
         # If the launcher exits before it has read the result, treat the start as failed.
-        self._context.data.is_started = is_delivered
+        self._context.data.is_started = bool(answer["ok"]) and await self._deliver(launcher, answer)
         failed = not self._context.data.is_started and not self._context.brokers.stopping
         if failed:
             self._exit_code = 1

@@ -7,7 +7,7 @@
 
 The command line, scenarios and the Python API share this grammar. `find` resolves an expression to the processes of a
 running cluster, without duplicates and in the order written. `all` means every broker, but no coordination server. `!`
-excludes a target: `random,!controller` chooses among the other brokers.
+excludes a target: `random,!controller` chooses among the other brokers. `up --seed` seeds the generator of `random`.
 """
 
 import difflib
@@ -15,7 +15,8 @@ import re
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Literal, Protocol
+from typing import Literal
+lazy from random import Random
 
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.internal_topics import OWN_TOPICS
@@ -60,12 +61,6 @@ _COORDINATOR = "coordinator:"
 _RACK = "rack:"
 _RANGE = re.compile(r"(\d{1,6})(?:-(\d{1,6}))?")
 ELECTION_S = 5.0
-
-
-class Chooser(Protocol):
-    """The method of `random.Random` that the target `random` uses. `up --seed` seeds the supervisor's generator."""
-
-    def choice[T](self, seq: Sequence[T], /) -> T: ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -213,7 +208,7 @@ def coordinated(text: str | int | Iterable[str | int]) -> set[str]:
     return {part.name for part in parse(text) if part.kind == "coordinator"}
 
 
-def find(text: str | int | Iterable[str | int], view: Candidates, rng: Chooser) -> list[Target]:
+def find(text: str | int | Iterable[str | int], view: Candidates, rng: Random) -> list[Target]:
     """Return the processes that an expression selects. Raise UnknownTargetError if it is invalid or selects none."""
     try:
         parts = parse(text)
@@ -222,7 +217,7 @@ def find(text: str | int | Iterable[str | int], view: Candidates, rng: Chooser) 
     return resolve(parts, view, rng)
 
 
-def resolve(parts: Sequence[Part], view: Candidates, rng: Chooser) -> list[Target]:
+def resolve(parts: Sequence[Part], view: Candidates, rng: Random) -> list[Target]:
     """Return the processes that the parsed parts select, in order and without duplicates."""
     excluded = [target for part in parts if part.excluded for target in _resolve_part(part, view, rng, ())]
     others = replace(view, brokers=tuple(broker for broker in view.brokers if broker not in excluded))
@@ -246,7 +241,7 @@ def brokers_among(targets: Iterable[Target]) -> list[int]:
     return [target for target in targets if not isinstance(target, str)]
 
 
-def _resolve_part(part: Part, view: Candidates, rng: Chooser, taken: Sequence[Target]) -> Sequence[Target]:
+def _resolve_part(part: Part, view: Candidates, rng: Random, taken: Sequence[Target]) -> Sequence[Target]:
     match part.kind:
         case "ids":
             for broker in part.ids:

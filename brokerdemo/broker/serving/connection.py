@@ -86,7 +86,7 @@ class PendingResponse:
 
     @property
     def client_host(self) -> str:
-        return self.connection.client_host
+        return self.connection.address.rpartition(":")[0]
 
     @property
     def listener(self) -> str:
@@ -192,10 +192,6 @@ class Connection:
         self.requests = 0
         """The number of requests received so far."""
         self.is_open = True
-
-    @property
-    def client_host(self) -> str:
-        return self.address.rpartition(":")[0]
 
     @property
     def client_software(self) -> str:

@@ -13,7 +13,6 @@ from typing import NamedTuple
 
 import trio
 
-from brokerdemo.broker.coordinator.broker_requests import BrokerRequests
 from brokerdemo.broker.core.coordinator.transaction import ENDING, Producer, TxnState
 from brokerdemo.broker.core.replication.partition import Role
 from brokerdemo.broker.metadata.metadata_cache import is_current_epoch
@@ -64,9 +63,9 @@ class OpenTransaction(NamedTuple):
 class HangingTransactions:
     """The broker's background task that finds and aborts hanging transactions in the partitions that it leads."""
 
-    def __init__(self, apis: KafkaApis, brokers: BrokerRequests) -> None:
+    def __init__(self, apis: KafkaApis) -> None:
         self._apis = apis
-        self._brokers = brokers
+        self._brokers = apis.broker_requests
 
     async def run(self) -> None:
         """Ask about each transaction that has stayed open and unchanged for a whole interval, until cancelled."""

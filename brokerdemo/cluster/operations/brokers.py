@@ -400,12 +400,9 @@ class _Restart:
             if broker.change.locked():
                 return None  # see KEEP_LOCKS_S
             partitions = context.coordination.last_known.partitions.items()
-            behind = [
-                key
-                for key, partition in partitions
-                if broker_id in partition.replicas and broker_id not in partition.isr
-            ]
-            return obstacles.of_catching_up(context, [(key, broker_id) for key in behind])
+            held = ((key, partition) for key, partition in partitions if broker_id in partition.replicas)
+            behind = [(key, broker_id) for key, partition in held if broker_id not in partition.isr]
+            return obstacles.of_catching_up(context, behind)
 
         if unmet := await wait_for_state(context, check, started.timeout, find_obstacle):
             raise unmet.error(f"{broker.name} is not in sync", suggest("status", "--wide"))

@@ -36,7 +36,7 @@ from brokerdemo.cluster.operations.status import as_served
 from brokerdemo.cluster.processes import host
 from brokerdemo.cluster.replies import CreatedTopic, DeletedTopic, DescribedTopic, RebalanceReply, TopicsReply
 from brokerdemo.cluster.scope import Scope
-from brokerdemo.cluster.waiting import Obstacle, Timeout, Unmet, wait_until
+from brokerdemo.cluster.waiting import Timeout, Unmet, wait_until
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.events import partition_name
 from brokerdemo.common.plurals import plural, some
@@ -230,10 +230,7 @@ async def _rebalance(context: ClusterContext, request: Request, timeout: Timeout
             request.step("moving", f"{plural(reported, 'partition')} not complete yet" if moving else "complete")
         return f"the new replicas of {some(moving)}" if moving else ""
 
-    def find_obstacle() -> Obstacle | None:
-        return obstacles.of_moves(context, partitions)
-
-    if unmet := await wait_for_state(context, check, timeout, find_obstacle):
+    if unmet := await wait_for_state(context, check, timeout, lambda: obstacles.of_moves(context, partitions)):
         note = "the controller continues the reassignment"
         raise unmet.error("the replicas have not all moved", suggest("status", "--wide"), note)
     changed = {

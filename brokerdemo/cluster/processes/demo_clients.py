@@ -71,10 +71,7 @@ class DemoClients:
 
     def send(self, name: str, signum: signal.Signals) -> None:
         """Send a signal to a client. Raise ClusterError (NOT_FOUND) if it is not running."""
-        is_sent = False
-        if name in self._children:
-            is_sent = self._children[name].send(signum)
-        if not is_sent:
+        if name not in self._children or not self._children[name].send(signum):
             raise ClusterError(Code.NOT_FOUND, f"no demo client {name!r} is running", "", "")
 
     async def stop(self, grace_s: float = GRACE_S) -> None:

@@ -150,7 +150,7 @@ class _Zygote:
         signal.signal(signal.SIGCHLD, lambda _signum, _frame: None)
         signal.set_wakeup_fd(self._wake_write.fileno(), warn_on_full_buffer=False)
         args = {"options": asked["options"], "asked_ns": asked["asked_ns"], "loaded": loaded, "zygote_pid": self._pid}
-        self._supervisor = self._fork(lambda: _supervisor(args, theirs, launcher), pdeathsig=False)
+        self._supervisor = self._fork(lambda: supervisor.main(args, theirs, launcher), pdeathsig=False)
         theirs.close()
         for fd in launcher:
             os.close(fd)
@@ -269,10 +269,6 @@ def _die_with_parent(parent: int) -> None:
 
 
 # --- the entry points of the children
-
-
-def _supervisor(args: dict[str, Any], zygote: socket.socket, launcher: tuple[int, int]) -> int:
-    return supervisor.main(args, zygote, launcher)
 
 
 def _broker(options: dict[str, Any], fds: list[int]) -> int:

@@ -38,7 +38,7 @@ async def test_an_event_that_arrives_as_json_is_stored_with_its_seq_and_its_faul
     for name in ("mark", "broker_lost"):
         event = {"event": name, "t_ns": 2, "source": "broker 1", "broker": 2, "by": "certificate"}
         kept = log.append(event, json.dumps(event).encode())
-        assert json.loads((await log.next_record(kept["seq"])).line) == kept
+        assert json.loads(log.record(kept["seq"]).line) == kept
     assert kept["fault"] == "f1"
 
 

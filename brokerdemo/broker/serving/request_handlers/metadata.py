@@ -206,7 +206,8 @@ async def describe_topic_partitions(
             response.next_cursor = Cursor(topic_name=name, partition_index=0)
             break
         if (topic := apis.metadata.topics.get(name)) is None:
-            response.topics.append(_undescribed(name, _why_unknown(name)))
+            unknown = DescribeTopicPartitionsResponseTopic(error_code=_why_unknown(name), name=name, partitions=[])
+            response.topics.append(unknown)
             continue
         first = cursor.partition_index if name == cursor.topic_name else 0
         numbers = sorted(number for number in topic.partitions if number >= first)
@@ -223,10 +224,6 @@ async def describe_topic_partitions(
             break
         room -= len(numbers)
     pending.answer(response)
-
-
-def _undescribed(name: str, error: ErrorCode) -> DescribeTopicPartitionsResponseTopic:
-    return DescribeTopicPartitionsResponseTopic(error_code=error, name=name, partitions=[])
 
 
 def _described_partition(
