@@ -22,7 +22,8 @@ from collections import Counter, defaultdict
 from collections.abc import Collection, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass
-from itertools import zip_longest
+from itertools import permutations, zip_longest
+from math import inf
 from operator import attrgetter
 
 GOLDEN_RATIO = 0.618034
@@ -72,6 +73,7 @@ class _Load:
 
     Attributes:
         adding: The cost of one more replica. Removing one costs `2 * weight - adding`.
+        held: The partitions that are on the broker.
         movable: The partitions that can leave the broker.
         vacant: The partitions that can move to the broker.
         current: The partitions that the broker can have without a copy.
@@ -85,6 +87,7 @@ class _Load:
     weight: int
     adding: int
     topic: _Topic | None = None
+    held: int = 0
     movable: int = 0
     vacant: int = 0
     current: int = 0
@@ -107,8 +110,8 @@ class _Topic:
         """Each load, with the total of its broker."""
         self.weight, self._totals = weight, totals
         self._has_racks = len({total.rack for total in totals.values()}) > 1
-        self._crowded: dict[str, list[int]] = defaultdict(list)
-        """For each rack, the partitions that have more than 0 replicas in it, more than 1, and so on."""
+        self._may_cross: dict[tuple[str, str], int] = {}
+        """For two racks, the partitions that have more replicas in the first than in the second."""
         for broker, count in Counter([broker for partition in partitions for broker in partition.brokers]).items():
             if broker in totals:
                 self._count(broker, count)
@@ -152,39 +155,67 @@ class _Topic:
 
     def index(self) -> None:
         """Fill the bit masks, which only the search for chains needs."""
+        loads, unrestricted = self.loads, 0
         for number, partition in enumerate(self.partitions):
             demand, bit = partition.demand, 1 << number
             for broker in demand.current:
-                self.loads[broker].current |= bit
-            for broker in partition.brokers - demand.kept:
-                self.loads[broker].movable |= bit
-            for broker in demand.allowed:
-                if broker not in partition.brokers:
-                    self.loads[broker].vacant |= bit
-            if self._has_racks:
-                self._index_racks(partition, bit)
+                loads[broker].current |= bit
+            for broker in partition.brokers:
+                if broker not in demand.kept:
+                    loads[broker].movable |= bit
+                elif broker in loads:
+                    loads[broker].held |= bit
+            if len(demand.allowed) == len(loads):
+                unrestricted |= bit
+            else:
+                for broker in demand.allowed:
+                    loads[broker].vacant |= bit
+        for load in loads.values():
+            load.held |= load.movable
+            load.vacant = (load.vacant | unrestricted) & ~load.held
+        self._index_racks()
 
-    def _index_racks(self, partition: _Partition, bit: int) -> None:
-        used = self._racks_of(partition)
-        for rack in set(used):
-            levels = self._crowded[rack]
-            levels += [0] * (len(used) - len(levels))
-            for level in range(used.count(rack)):
-                levels[level] |= bit
+    def _index_racks(self) -> None:
+        crowded: dict[str, list[int]] = {}  # the partitions with more than 0 replicas in a rack, more than 1, and so on
+        for load in self.loads.values() if self._has_racks else ():
+            levels, carry = crowded.setdefault(load.rack, []), load.held
+            for index, level in enumerate(levels):
+                levels[index], carry = level | carry, level & carry
+            levels += [carry] * bool(carry)
+        self._may_cross = dict.fromkeys(permutations(crowded, 2), 0)
+        for source, target in self._may_cross:
+            for in_source, in_target in zip_longest(crowded[source], crowded[target], fillvalue=0):
+                self._may_cross[source, target] |= in_source & ~in_target
+
+    def even_out(self) -> None:
+        """Move replicas straight to the emptiest broker while that evens out the topic. Few chains then remain."""
+        while self.weight:
+            target, *others = sorted(self.loads.values(), key=lambda load: self._rank(load.broker, []))
+            for source in reversed(others):
+                if source.adding - target.adding <= 2 * self.weight:
+                    return
+                if able := source.movable & target.vacant & self._may_cross.get((source.rack, target.rack), -1):
+                    self.take_arc(source, target, able & ~source.current or able)
+                    break
+            else:
+                return
+
+    def ceiling(self) -> float:
+        """Return the distance from which no chain through this topic can shorten that to a total."""
+        if any(load.vacant & load.current for load in self.loads.values()):
+            return inf  # a move can save a copy, so a chain can get cheaper on its way
+        return max([total.distance - load.adding for load, total in self.nodes])
 
     def arcs_from(self, source: _Load) -> _Arcs:
         """Return the moves that shorten a chain. A move costs 1 if it adds a copy, and -1 if it saves one."""
-        arcs, by_rack = {}, {}
+        arcs = {}
         copied = source.movable & ~source.current
         lowest = source.distance - bool(copied)
         for target in self.loads.values():
             if target.distance <= lowest or not (able := source.movable & target.vacant):
                 continue
-            if source.rack != target.rack:
-                if target.rack not in by_rack:
-                    by_rack[target.rack] = self._able_to_change_rack(source.rack, target.rack)
-                if not (able := able & by_rack[target.rack]):
-                    continue
+            if source.rack != target.rack and not (able := able & self._may_cross[source.rack, target.rack]):
+                continue
             saving, returning = able & copied, able & target.current
             if via := saving & returning:
                 arcs[target] = source.distance - 1, via
@@ -195,24 +226,17 @@ class _Topic:
                 arcs[target] = source.distance + 1, able
         return arcs
 
-    def _able_to_change_rack(self, source: str, target: str) -> int:
-        """Return the partitions that have more replicas in the rack `source` than in the rack `target`."""
-        able = 0
-        for in_source, in_target in zip_longest(self._crowded[source], self._crowded[target], fillvalue=0):
-            able |= in_source & ~in_target
-        return able
-
-    def take_arc(self, source: _Load, target: _Load) -> None:
-        """Move the first of the partitions that can take the arc."""
-        bit = target.via & -target.via
+    def take_arc(self, source: _Load, target: _Load, via: int) -> None:
+        """Move the first of the partitions `via`."""
+        bit = via & -via
         partition = self.partitions[bit.bit_length() - 1]
         self._move(partition, source.broker, target.broker)
         for load in source, target:
             load.movable ^= bit
             load.vacant ^= bit
-        for levels in self._crowded.values():
-            levels[:] = [level & ~bit for level in levels]
-        self._index_racks(partition, bit)
+            load.held ^= bit
+        if source.rack != target.rack:
+            self._index_racks()
 
     # --- the loads
 
@@ -260,6 +284,7 @@ class _Search:
             return
         for topic in self._topics:
             topic.index()
+            topic.even_out()
         self._restart()
         while not self._is_settled:
             self._is_settled = True
@@ -301,11 +326,13 @@ class _Search:
             sources = [load for load, _total in topic.nodes if load.movable]
 
         arrivals: _Arcs = {}
+        ceiling = topic.ceiling() if sources else inf
         pending = dict.fromkeys(sorted(sources, key=attrgetter("distance")))
         while pending:
             source = next(iter(pending))
             del pending[source]
-            if source.movable and (arcs := topic.arcs_from(source)):
+            is_promising = source.distance + (not source.movable & ~source.current) < ceiling
+            if is_promising and source.movable and (arcs := topic.arcs_from(source)):
                 if end := _extend(source, arcs):
                     return end
                 arrivals |= arcs
@@ -348,7 +375,7 @@ def _cancel_cycle(end: _Load) -> None:
     target = end
     while (source := target.previous) is not None:
         if target.topic and target.via:
-            target.topic.take_arc(source, target)
+            target.topic.take_arc(source, target, target.via)
         if source is end:
             return
         target = source
