@@ -341,7 +341,8 @@ class ReplicaAssignment:
 
     During a reassignment, `replicas` includes both `adding` and `removing` (KIP-455), and `before` holds the replicas
     to restore if it is cancelled. `throttle` is the rate of an operator's move in bytes per second, or `UNTHROTTLED`.
-    It is None for the controller's own moves, to which `reassign.throttle.rate` applies.
+    It is None for the controller's own moves, to which `reassign.throttle.rate` applies. `leaving` are those of
+    `removing` that an operator has chosen to remove.
     """
 
     replicas: tuple[int, ...]
@@ -349,6 +350,7 @@ class ReplicaAssignment:
     removing: tuple[int, ...] = ()
     before: tuple[int, ...] = ()
     throttle: int | None = None
+    leaving: tuple[int, ...] = ()
 
     @property
     def target(self) -> tuple[int, ...]:
@@ -417,6 +419,7 @@ class Topic:
                 "removing": list(a.removing),
                 **({"before": list(a.before)} if a.before else {}),
                 **({"throttle": a.throttle} if a.throttle else {}),
+                **({"leaving": list(a.leaving)} if a.leaving else {}),
             }
             for p, a in sorted(self.partitions.items())
         }
@@ -465,6 +468,7 @@ def _assignment(znode: str, value: object, prefix: str) -> ReplicaAssignment:
         read.ids("removing", ()),
         read.ids("before", ()),
         read.whole("throttle", UNTHROTTLED, 0) or None,
+        read.ids("leaving", ()),
     )
     for key, listed in (("adding", assignment.adding), ("removing", assignment.removing)):
         if not set(listed) <= set(assignment.replicas):

@@ -79,10 +79,9 @@ class TopicView:
         return frozenset[int]().union(*self.targets)
 
     @cached_property
-    def leaving(self) -> dict[int, frozenset[int]]:
+    def leaving(self) -> dict[int, tuple[int, ...]]:
         """For each partition that an operator is moving, the brokers that it is to leave."""
-        moves = ((number, each) for number, each in self.topic.partitions.items() if each.throttle is not None)
-        return {number: frozenset(move.removing).intersection(move.original) for number, move in moves}
+        return {number: each.leaving for number, each in self.topic.partitions.items() if each.leaving}
 
 
 type Topics = Mapping[str, TopicView]
@@ -95,7 +94,7 @@ def targets_of(topics: Topics) -> dict[PartitionKey, tuple[int, ...]]:
     return {(name, p): a.target for name, topic in topics.items() for p, a in topic.topic.partitions.items()}
 
 
-def leaving_of(topics: Topics) -> dict[PartitionKey, frozenset[int]]:
+def leaving_of(topics: Topics) -> dict[PartitionKey, tuple[int, ...]]:
     """Return the brokers that each partition is leaving at an operator's request."""
     return {(name, p): brokers for name, topic in topics.items() for p, brokers in topic.leaving.items()}
 

@@ -81,11 +81,12 @@ class BrokerReplacement:
             self.lost_since_ms[broker] = min(self.lost_since_ms[broker], since_ms[broker])
 
 
-def begin(assignment: ReplicaAssignment, target: tuple[int, ...]) -> ReplicaAssignment:
+def begin(assignment: ReplicaAssignment, target: tuple[int, ...], *, is_by_hand: bool = False) -> ReplicaAssignment:
     """Return the assignment that starts a move: the `target` replicas, followed by those to be removed.
 
     A move in progress is superseded. The replicas that it has added and `target` lacks are removed like old ones, so
-    that they leave the ISR before they leave the assignment. The new move inherits its throttle, if it has one.
+    that they leave the ISR before they leave the assignment. The new move inherits its throttle, if it has one, and
+    the brokers that an operator wants the partition to leave. A move `is_by_hand` if an operator chose its `target`.
     """
     assert target, "a partition needs a replica"
     assert len(set(target)) == len(target), "a broker holds one replica of a partition"
@@ -96,7 +97,8 @@ def begin(assignment: ReplicaAssignment, target: tuple[int, ...]) -> ReplicaAssi
     if not adding and not removing:
         return ReplicaAssignment(target)
     throttle = assignment.throttle if adding and assignment.throttle != UNTHROTTLED else None
-    return ReplicaAssignment(target + removing, adding, removing, assignment.original, throttle)
+    leaving = tuple(broker for broker in removing if broker in (old if is_by_hand else assignment.leaving))
+    return ReplicaAssignment(target + removing, adding, removing, assignment.original, throttle, leaving)
 
 
 def finish(
@@ -138,9 +140,5 @@ def _topics_by_delay(view: ControllerView, topics: Topics) -> list[tuple[int, To
 
 def _replaceable_brokers(topics: Topics, receivers: AbstractSet[int]) -> set[int]:
     """Return the brokers that hold a replica which one of the `receivers` could take over."""
-    distinct = {
-        (replicas, topic.leaving.get(number, frozenset()))
-        for topic in topics.values()
-        for number, replicas in zip(topic.topic.partitions, topic.targets, strict=True)
-    }
+    distinct = {(each.target, each.leaving) for topic in topics.values() for each in topic.topic.partitions.values()}
     return {broker for replicas, leaving in distinct if receivers - {*replicas, *leaving} for broker in replicas}

@@ -121,7 +121,7 @@ def _moved(
             raise KafkaError(ErrorCode.NO_REASSIGNMENT_IN_PROGRESS)
         return replica_moves.cancel(assignment)
     check_replicas(asked.partition_index, tuple(asked.replicas), known, draining - set(assignment.replicas))
-    return replica_moves.begin(assignment, tuple(asked.replicas))
+    return replica_moves.begin(assignment, tuple(asked.replicas), is_by_hand=True)
 
 
 @handles(LIST_PARTITION_REASSIGNMENTS)

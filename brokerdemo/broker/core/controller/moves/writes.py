@@ -63,8 +63,8 @@ def move_steps(
 def begun_by(moves: Moves, view: ControllerView) -> dict[PartitionKey, ReplicaAssignment]:
     """Return the assignments with which the `moves` begin."""
     return {
-        (name, partition): replica_moves.begin(view.topics[name].topic.partitions[partition], target)
-        for (name, partition), target in moves.plan.assignments.items()
+        (name, p): replica_moves.begin(view.topics[name].topic.partitions[p], target, is_by_hand=name in moves.by_hand)
+        for (name, p), target in moves.plan.assignments.items()
     }
 
 

@@ -2,6 +2,7 @@
 
 import itertools
 from collections import Counter
+from dataclasses import replace
 
 import pytest
 from hypothesis import given
@@ -85,16 +86,21 @@ class Cluster:
     def restart(self):
         for broker in list(self.tree.workers):
             self.tree.start(broker)
+        self.elect()
+
+    def elect(self):
         self._controller, self._version = self.tree.elect(1)
 
     def move_by_hand(self, name, targets):
         """Begin moves as a broker does for a Kafka client."""
         topic = self.tree.topic(name)
-        begun = {number: replica_moves.begin(topic.partitions[number], to) for number, to in targets.items()}
-        by_hand = {
-            n: ReplicaAssignment(a.replicas, a.adding, a.removing, a.before, UNTHROTTLED) for n, a in begun.items()
-        }
-        self.tree.put(znodes.topic_path(name), Topic(name, topic.partitions | by_hand).encode())
+        begun = {n: replica_moves.begin(topic.partitions[n], to, is_by_hand=True) for n, to in targets.items()}
+        unthrottled = {number: replace(move, throttle=UNTHROTTLED) for number, move in begun.items()}
+        self.tree.put(znodes.topic_path(name), Topic(name, topic.partitions | unthrottled).encode())
+
+    def request_move(self, name, targets):
+        request = ReassignRequest({(name, number): to for number, to in targets.items()})
+        self.tree.put(znodes.REASSIGN_PARTITIONS, request.encode())
 
     @property
     def placed(self):
@@ -208,6 +214,42 @@ def test_the_dead_target_of_an_operators_move_is_not_replaced_by_its_source(brok
     assert 1 not in running.placed["t", 0]
     assert (1 in running.placed["t", 1]) == (1 in stays)
     assert not any(4 in replicas for replicas in running.placed.values())
+
+
+@pytest.mark.parametrize("move", [Cluster.move_by_hand, Cluster.request_move])
+def test_an_operators_move_never_returns_to_its_source_however_many_targets_and_controllers_die(move):
+    running = Cluster(6, {("t", 0): (1, 2), ("u", 0): (1, 2)} | {("v", n): (3, 4, 5, 6) for n in range(3)})
+    running.tree.lagging = {3, 4, 5, 6}
+    move(running, "t", {0: (4, 2)})
+    running.settle()
+    for _ in range(3):
+        (target,) = set(running.placed["t", 0]) - {2}
+        running.tree.stop(target)
+        running.elect()
+        running.settle()
+        assert {1, target}.isdisjoint(running.placed["t", 0])
+
+
+def test_a_broker_that_was_only_replaced_during_an_operators_move_may_replace_its_target():
+    running = Cluster(5, {("t", 0): (1, 2, 3)})
+    running.tree.lagging = {4, 5}
+    running.request_move("t", {0: (4, 2, 3)})
+    running.settle()
+    running.tree.stop(3)
+    running.settle()
+    running.tree.start(3)
+    running.tree.stop(4)
+    running.settle()
+    assert set(running.placed["t", 0]) == {2, 3, 5}
+
+
+def test_a_move_that_an_earlier_release_has_stored_continues_unchanged():
+    running = Cluster(4, {("t", 0): (1, 2)})
+    move = b'{"replicas":[4,2,1],"adding":[4],"removing":[1],"before":[1,2],"throttle":-1}'
+    running.tree.put(znodes.topic_path("t"), b'{"topic_id":"t","partitions":{"0":%b}}' % move)
+    running.elect()
+    assert not any(planned["moves"] for planned in running.settle())
+    assert running.tree.topic("t").partitions[0] == ReplicaAssignment((4, 2))
 
 
 def test_an_operators_move_waits_for_its_target_if_only_its_source_could_replace_that():
