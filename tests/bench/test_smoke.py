@@ -13,6 +13,7 @@ from bench import (
     failover,
     kafka_codec,
     load,
+    planning,
     reassignment,
     recipes,
     scale,
@@ -59,6 +60,12 @@ def test_coordination(capsys: pytest.CaptureFixture[str]) -> None:
 def test_reassignment(capsys: pytest.CaptureFixture[str]) -> None:
     assert reassignment.main(["--tiny", "--no-peer", "--runs", "1", "--json"]) == 0
     assert [len(times["ours"]) for times in printed(capsys)["ms"].values()] == [1, 1]
+
+
+@pytest.mark.long
+def test_planning(capsys: pytest.CaptureFixture[str]) -> None:
+    assert planning.main(["--partitions", "100", "--runs", "1"]) == 0
+    assert len(printed(capsys)["ms"]) == 2 * len(planning.TOPICS) * len(planning.CLUSTERS)
 
 
 @pytest.mark.long

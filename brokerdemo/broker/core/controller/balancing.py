@@ -15,13 +15,15 @@ The cost is the sum of the squared loads of each topic first, that of the square
 copies third. The placement is optimal, among those with the best rack spread, when no negative cycle is left.
 
 Bellman-Ford finds the cycles. It relaxes the arcs of one topic after the other, stops at the first cycle, and starts
-again at that topic. So a cycle costs about as much in a cluster of many topics as in a cluster of one.
+again at that topic. So a cycle costs about as much in a cluster of many topics as in a cluster of one. Most topics
+offer no chain that is cheap enough to reach a total, and are passed over.
 """
 
 from collections import Counter, defaultdict
 from collections.abc import Collection, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass
+from functools import partial
 from itertools import permutations, zip_longest
 from math import inf
 from operator import attrgetter
@@ -110,6 +112,10 @@ class _Topic:
         """Each load, with the total of its broker."""
         self.weight, self._totals = weight, totals
         self._has_racks = len({total.rack for total in totals.values()}) > 1
+        self.savings = 0
+        """The replicas that have left their current broker. Only their return makes a chain cheaper on its way."""
+        self.is_searched = False
+        """True if the topic is known to have no negative cycle of its own."""
         self._may_cross: dict[tuple[str, str], int] = {}
         """For two racks, the partitions that have more replicas in the first than in the second."""
         for broker, count in Counter([broker for partition in partitions for broker in partition.brokers]).items():
@@ -132,7 +138,7 @@ class _Topic:
         used = self._racks_of(partition)
         if len(set(used)) == len(used) or partition.brokers.issuperset(partition.demand.allowed):
             return False
-        source = max(sorted(partition.brokers - partition.demand.kept), key=lambda broker: self._rank(broker, used))
+        source = max(sorted(partition.brokers - partition.demand.kept), key=partial(self._rank, used))
         target = self._best_target(partition)
         if used.count(self.loads[source].rack) - used.count(self.loads[target].rack) <= 1:
             return False
@@ -140,11 +146,10 @@ class _Topic:
         return True
 
     def _best_target(self, partition: _Partition) -> int:
-        used = self._racks_of(partition)
         candidates = [broker for broker in partition.demand.allowed if broker not in partition.brokers]
-        return min(candidates, key=lambda broker: self._rank(broker, used))
+        return min(candidates, key=partial(self._rank, self._racks_of(partition)))
 
-    def _rank(self, broker: int, used_racks: list[str]) -> tuple[int, int, int]:
+    def _rank(self, used_racks: list[str], broker: int) -> tuple[int, int, int]:
         load = self.loads[broker]
         return used_racks.count(load.rack), load.adding, self._totals[broker].adding
 
@@ -190,21 +195,20 @@ class _Topic:
     def even_out(self) -> None:
         """Move replicas straight to the emptiest broker while that evens out the topic. Few chains then remain."""
         while self.weight:
-            target, *others = sorted(self.loads.values(), key=lambda load: self._rank(load.broker, []))
-            for source in reversed(others):
+            ranks = {load: (load.adding, total.adding) for load, total in self.nodes}
+            target = min(ranks, key=ranks.__getitem__)
+            for source in sorted(ranks, key=ranks.__getitem__, reverse=True):
                 if source.adding - target.adding <= 2 * self.weight:
-                    return
+                    return  # at the latest when the source is the target
                 if able := source.movable & target.vacant & self._may_cross.get((source.rack, target.rack), -1):
                     self.take_arc(source, target, able & ~source.current or able)
                     break
-            else:
-                return
 
     def ceiling(self) -> float:
         """Return the distance from which no chain through this topic can shorten that to a total."""
-        if any(load.vacant & load.current for load in self.loads.values()):
-            return inf  # a move can save a copy, so a chain can get cheaper on its way
-        return max([total.distance - load.adding for load, total in self.nodes])
+        if self.savings and not self.is_searched:
+            return inf  # there may be a cycle within the topic
+        return max([total.distance - load.adding for load, total in self.nodes]) + self.savings
 
     def arcs_from(self, source: _Load) -> _Arcs:
         """Return the moves that shorten a chain. A move costs 1 if it adds a copy, and -1 if it saves one."""
@@ -242,6 +246,8 @@ class _Topic:
 
     def _move(self, partition: _Partition, source: int, target: int) -> None:
         partition.brokers.remove(source)
+        self.savings += (source in partition.demand.current) - (target in partition.demand.current)
+        self.is_searched = False
         self._count(source, -1)
         self._add(partition, target)
 
@@ -257,7 +263,6 @@ class _Topic:
 
 class _Search:
     def __init__(self, partitions: list[_Partition], racks: Mapping[int, str], other_loads: Mapping[int, int]) -> None:
-        self._partitions = partitions
         # The weights rank the goals: each is more than all later goals together can gain from a cycle.
         of_totals = 2 * len(partitions) * len(racks) + 1
         of_topics = of_totals * (2 * (len(partitions) + max(other_loads.values(), default=0)) + 3)
@@ -299,7 +304,7 @@ class _Search:
 
     def _is_plainly_optimal(self) -> bool:
         """Return True if no move can save a copy or improve the loads. That spares most new topics the search."""
-        if any(not partition.demand.current <= partition.brokers for partition in self._partitions):
+        if any(topic.savings for topic in self._topics):
             return False
         return all(_is_even(loads.values()) for loads in (self._totals, *(topic.loads for topic in self._topics)))
 
@@ -327,7 +332,7 @@ class _Search:
 
         arrivals: _Arcs = {}
         ceiling = topic.ceiling() if sources else inf
-        pending = dict.fromkeys(sorted(sources, key=attrgetter("distance")))
+        pending = dict.fromkeys(sorted([s for s in sources if s.distance < ceiling], key=attrgetter("distance")))
         while pending:
             source = next(iter(pending))
             del pending[source]
@@ -337,6 +342,7 @@ class _Search:
                     return end
                 arrivals |= arcs
                 pending |= dict.fromkeys(arcs)
+        topic.is_searched = True
 
         last, lowest = None, 0
         for load in arrivals:

@@ -197,6 +197,11 @@ class ControllerView:
         return self.joined.difference(self.brokers)
 
     @property
+    def staying(self) -> frozenset[int]:
+        """The brokers that belong to the cluster and are not being drained."""
+        return self.joined - self.draining.brokers
+
+    @property
     def intact_since(self) -> dict[int, int]:
         """For each live broker, the broker epoch since which it has lost no data."""
         return {

@@ -9,8 +9,9 @@ Placement is deterministic. The first replica of a partition is its preferred le
 * A partition never has two replicas on one broker, and keeps its replication factor.
 * Replicas, and then leaders, are as balanced as these rules allow: the sum of the squared broker loads is minimal, so
   loads differ by at most one where that is possible. That holds for each topic, because one may have all the traffic.
-* Replacing brokers that held k replicas takes k moves, provided there are enough brokers to move to. Further replicas
-  move only if the live brokers were even, and no choice of those k moves leaves them so.
+* Replacing brokers that held k replicas takes k moves, provided there are enough brokers to move to. Replicas of
+  intact partitions move too only if the live brokers were even, their racks are of one size, and no choice of those k
+  moves leaves them even.
 * A partition's second replica is its successor. Each leader has every other broker as a successor about equally often,
   so that its partitions spread over all survivors when it dies. A plan pursues this only in the partitions that get a
   copy or another leader. All others keep their order.
@@ -21,7 +22,7 @@ Each task chooses the replicas and then the leaders among them with `balancing.p
 Kafka counterpart: StripedReplicaPlacer and ReplicaAssignor.
 """
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Collection, Container, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
@@ -150,7 +151,9 @@ def replace_brokers(
         vacated = _vacate_brokers(group, racks, gone, barred)
         if vacated != group:
             # An uneven placement may be an operator's choice, which the loss of a broker is no reason to undo.
-            movable = {topic for topic, _ in group} if spread_of(group, racks) <= 1 else ()
+            # Unequal racks can rule out evenness. The survivors of a damaged partition stay, as its copies need them.
+            can_stay_even = len(set(Counter(racks.values()).values())) == 1 and spread_of(group, racks) <= 1
+            movable = {key for key, replicas in group.items() if gone.isdisjoint(replicas)} if can_stay_even else ()
             fixed = {key for key, replicas in vacated.items() if not gone.isdisjoint(replicas)}
             plan += _plan(vacated, racks, movable, fixed, barred)
     return plan
@@ -172,9 +175,8 @@ def rebalance(
     Brokers that are neither live nor gone keep their replicas. The live replicas of the `pinned` topics count as load,
     and keep their brokers and their order.
     """
-    movable = {topic for topic, _ in assignments} - pinned
     fixed = {key for key in assignments if key[0] in pinned}
-    return _plan(_vacate_brokers(assignments, racks, gone), racks, movable, fixed)
+    return _plan(_vacate_brokers(assignments, racks, gone), racks, assignments.keys() - fixed, fixed)
 
 
 def spread_evenly(
@@ -219,19 +221,19 @@ def _vacate_brokers(
 def _plan(
     before: Targets,
     racks: Mapping[int, str],
-    movable: Container[str] = (),
+    movable: Container[PartitionKey] = (),
     fixed: Container[PartitionKey] = (),
     barred: Mapping[PartitionKey, Collection[int]] = frozendict(),
 ) -> MovePlan:
     """Choose the brokers of each partition, its preferred leader, and the order of its followers.
 
-    The vacancies are filled. The live replicas of the `movable` topics may move too, and the `fixed` partitions keep
+    The vacancies are filled. The live replicas of the `movable` partitions may move too, and the `fixed` ones keep
     their order.
     """
     live, demands = sorted(racks), {}
     for key in sorted(before):
         held = frozenset(before[key]) - {VACANT}
-        current = held.intersection(live) if key[0] in movable else frozenset()
+        current = held.intersection(live) if key in movable else frozenset()
         allowed = [broker for broker in live if broker not in barred[key]] if key in barred else live
         kept = held - current
         demands[key] = Demand(len(before[key]) - len(kept), allowed, kept, current, key[0])

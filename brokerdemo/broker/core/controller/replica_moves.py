@@ -15,9 +15,8 @@ what `begin` and `finish` return to the topics' znodes. It sends no request to a
 and copies or deletes its logs accordingly. The znodes hold a move's whole state, so a new controller just continues.
 
 Copying is expensive, so a broker that returns within the delay keeps its replicas. If it returns after step 2, the move
-continues. If broker 4 dies, it is replaced in the same way, but never by a broker that an operator is moving the
-partition off, or is emptying. If the leader dies, step 1 also elects a new one from the ISR. Replicas also move for
-other reasons (`moves/planner.py`), always through steps 2 to 4.
+continues. If broker 4 dies, it is replaced in the same way. If the leader dies, step 1 also elects a new one from the
+ISR. Replicas also move for other reasons (`moves/planner.py`), always through steps 2 to 4.
 
 Kafka counterpart: KafkaController.onPartitionReassignment (KIP-455). Kafka leaves the decision to an operator.
 """
@@ -55,8 +54,8 @@ class BrokerReplacement:
         replaced: set[int] = set()
         waiting_until_ms: dict[int, int] = {}
         for delay_ms, group in _topics_by_delay(view, topics) if lost else ():
-            overdue, racks = set(), view.receivers
-            for broker in lost & _replaceable_brokers(group, racks.keys()):
+            overdue = set()
+            for broker in lost & _replaceable_brokers(view, group):
                 due_ms = self.lost_since_ms[broker] + delay_ms
                 if due_ms <= now_ms:
                     overdue.add(broker)
@@ -64,7 +63,7 @@ class BrokerReplacement:
                     waiting_until_ms.setdefault(broker, due_ms)
             if overdue:
                 # Each replica goes to a live broker that lacks the partition, so that racks and loads stay even.
-                plan += placement.replace_brokers(targets_of(group), racks, overdue, leaving_of(group))
+                plan += replacements(view, group, overdue)
                 replaced |= overdue
 
         unannounced = sorted(waiting_until_ms.items() - self._announced_ms.items())
@@ -79,6 +78,19 @@ class BrokerReplacement:
         """Adopt the times that the previous controller has stored, so that a failover does not restart the delays."""
         for broker in self.lost_since_ms.keys() & since_ms.keys():
             self.lost_since_ms[broker] = min(self.lost_since_ms[broker], since_ms[broker])
+
+
+def replacements(view: ControllerView, topics: Topics, gone: AbstractSet[int]) -> placement.MovePlan:
+    """Plan the best of the possible moves off the `gone` brokers. The partitions that remain are for the next plan.
+
+    A broker that an operator is emptying gets only the replicas that no other can take. A partition returns to a broker
+    that it is `leaving` only if its target is gone for good. Until then it loses nothing, since that broker has a copy.
+    """
+    targets, leaving = targets_of(topics), leaving_of(topics)
+    plan = placement.replace_brokers(targets, view.receivers, gone, leaving)
+    if not plan.moves:
+        plan = placement.replace_brokers(targets, view.racks, gone, leaving)
+    return plan if plan.moves else placement.replace_brokers(targets, view.racks, gone - view.staying)
 
 
 def begin(assignment: ReplicaAssignment, target: tuple[int, ...], *, is_by_hand: bool = False) -> ReplicaAssignment:
@@ -138,7 +150,9 @@ def _topics_by_delay(view: ControllerView, topics: Topics) -> list[tuple[int, To
     return [(delay_ms, groups[delay_ms]) for delay_ms in sorted(groups) if delay_ms != NEVER]
 
 
-def _replaceable_brokers(topics: Topics, receivers: AbstractSet[int]) -> set[int]:
-    """Return the brokers that hold a replica which one of the `receivers` could take over."""
+def _replaceable_brokers(view: ControllerView, topics: Topics) -> set[int]:
+    """Return the brokers that hold a replica for which `replacements` can find another broker."""
+    live, staying = view.racks.keys(), view.staying
     distinct = {(each.target, each.leaving) for topic in topics.values() for each in topic.topic.partitions.values()}
-    return {broker for replicas, leaving in distinct if receivers - {*replicas, *leaving} for broker in replicas}
+    free = ((replicas, live - replicas, leaving) for replicas, leaving in distinct)
+    return {b for replicas, able, leaving in free for b in replicas if able.difference(leaving if b in staying else ())}

@@ -96,8 +96,12 @@ def spread_followers(
     for index, layout in enumerate(layouts):
         partitions[layout].append(index)
     of_settled = Loads(settled.values())
-    held = Counter([(topic, broker) for (topic, _), replicas in settled.items() for broker in replicas])
-    held.update([(layout.topic, broker) for layout in layouts for broker in layout.replicas])
+    holders: dict[str, list[int]] = defaultdict(list)
+    for (topic, _), replicas in settled.items():
+        holders[topic] += replicas
+    for layout in layouts:
+        holders[layout.topic] += layout.replicas
+    held = {topic: Counter(brokers) for topic, brokers in holders.items()}
     for places in (SUCCESSOR, FURTHER_FOLLOWERS):
         _Search(partitions, racks, of_settled, others or Loads(), places, held).run()
     placed = {index: layout.replicas for layout, indexes in partitions.items() for index in indexes}
@@ -114,7 +118,7 @@ class _Search:
         settled: Loads,
         others: Loads,
         places: slice,
-        held: Counter[tuple[str, int]],
+        held: Mapping[str, Counter[int]],
     ) -> None:
         self._held = held  # the number of replicas of each topic on each broker
         self._partitions = partitions  # grouped by layout, so that the search looks at equal partitions only once
@@ -194,10 +198,10 @@ class _Search:
 
     def _keeps_topics_even(self, steps: Sequence[Step]) -> bool:
         """Return True if the steps are an exchange within one topic, or each has a replica to spare in its own."""
-        if len(steps) > 1 and len({layout.topic for layout, _, _ in steps}) == 1:
-            return True
-        held = self._held
-        return all(held[layout.topic, source] > held[layout.topic, target] for layout, source, target in steps)
+        for layout, source, target in steps:
+            if self._held[layout.topic][source] <= self._held[layout.topic][target]:
+                return len(steps) > 1 and len({layout.topic for layout, _, _ in steps}) == 1
+        return True
 
     def _ways_back(self, layout: Layout, source: int, target: int, gain: int) -> Iterator[tuple[Step, ...]]:
         """Yield the steps that restore the balance after a replica has moved to `target`, and leave some `gain`."""
@@ -218,7 +222,9 @@ class _Search:
         """Yield the layouts in which `target` can replace `source` with at least this gain."""
         for leader, layouts in self._layouts[source].items():
             if leader is None or (leader != target and self._gain(leader, source, target) >= least_gain):
-                yield from (layout for layout in reversed(layouts) if self._may_move(layout, source, target))
+                for layout in reversed(layouts):
+                    if self._may_move(layout, source, target):
+                        yield layout
 
     def _gain(self, leader: int, source: int, target: int) -> int:
         """Return how much the sum of the squared counts falls: first among these partitions, and then among all."""
@@ -250,8 +256,8 @@ class _Search:
         if target not in layout.replicas:
             self._replicas[source] -= 1
             self._replicas[target] += 1
-            self._held[layout.topic, source] -= 1
-            self._held[layout.topic, target] += 1
+            self._held[layout.topic][source] -= 1
+            self._held[layout.topic][target] += 1
 
     def _groups_of(self, layout: Layout) -> Iterator[dict[Layout, None]]:
         in_places = layout.replicas[self._places]

@@ -3,8 +3,8 @@
 from collections.abc import Mapping
 from collections.abc import Set as AbstractSet
 
-from brokerdemo.broker.core.controller import placement
-from brokerdemo.broker.core.controller.model import ControllerView, Targets, Topics, holders_of, leaving_of, targets_of
+from brokerdemo.broker.core.controller import replica_moves
+from brokerdemo.broker.core.controller.model import ControllerView, Targets, Topics, holders_of, targets_of
 from brokerdemo.broker.core.controller.moves.decision import Moves
 from brokerdemo.broker.znodes import TopicRequest
 
@@ -14,14 +14,10 @@ def plan(view: ControllerView, topics: Topics) -> Moves:
     draining = view.draining.brokers
     if not draining or draining.isdisjoint(holders_of(topics)):
         return Moves()
-    targets = targets_of(topics)
     requests = {name: topic.topic.request for name, topic in topics.items() if topic.topic.request is not None}
-    if drain_obstacle(targets, requests, view.racks.keys(), draining):
+    if drain_obstacle(targets_of(topics), requests, view.racks.keys(), draining):
         return Moves()
-    moves = placement.replace_brokers(targets, view.receivers, draining, leaving_of(topics))
-    if not moves.moves:  # a drain undoes an operator's earlier move only if it has no other way
-        moves = placement.replace_brokers(targets, view.racks, draining)
-    return Moves(moves, "requested")
+    return Moves(replica_moves.replacements(view, topics, draining), "requested")
 
 
 def drain_obstacle(

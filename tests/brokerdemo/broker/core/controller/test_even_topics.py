@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from brokerdemo.broker import znodes
 from brokerdemo.broker.core.controller import replica_moves
-from brokerdemo.broker.core.controller.model import ControllerSettings
+from brokerdemo.broker.core.controller.model import ControllerSettings, Delete, Multi
 from brokerdemo.broker.core.controller.moves.joins import JOIN_DELAY_MS
 from brokerdemo.broker.core.controller.placement import assign_new_topic, rebalance, replace_brokers
 from brokerdemo.broker.znodes import UNTHROTTLED, ReassignRequest, ReplicaAssignment, Topic
@@ -271,6 +271,42 @@ def test_the_drain_of_the_target_undoes_an_operators_move_only_if_it_must(broker
     running.tree.put(znodes.draining_path(4), b"")
     running.settle()
     assert running.placed["t", 0] == replicas
+
+
+def test_a_stalled_move_does_not_keep_another_partition_from_its_only_replacement():
+    running = Cluster(3, {("a", 0): (1, 3), ("b", 0): (1, 2)})
+    running.tree.stop(2)
+    running.move_by_hand("a", {0: (1, 2)})
+    running.settle()
+    assert set(running.placed["b", 0]) == {1, 3}
+    assert running.placed["a", 0] == (1, 2)
+
+
+def test_an_operators_move_ends_when_its_only_possible_target_is_removed():
+    running = Cluster(4, {("t", 0): (1, 2, 3)})
+    running.tree.stop(4)
+    running.move_by_hand("t", {0: (1, 2, 4)})
+    running.settle()
+    running.tree.write(Multi((Delete(znodes.data_directory_path(4)),)))
+    running.settle()
+    assert running.tree.topic("t").partitions[0] == ReplicaAssignment((1, 2, 3))
+
+
+def test_a_loss_that_leaves_unequal_racks_copies_only_the_lost_replicas():
+    racks = {broker: str(broker % 3) for broker in range(1, 13)}
+    before = created([(3, 2), (12, 3), (1, 1)] * 12, racks)
+    del racks[1]
+    assert replace_brokers(before, racks, {1}).moves == sum(1 in replicas for replicas in before.values())
+
+
+@examples(40)
+@given(st.integers(4, 9), st.integers(1, 3), TOPICS, st.randoms())
+def test_a_loss_moves_no_survivor_of_a_damaged_partition(count, rack_count, topics, random):
+    racks = {broker: str(broker % rack_count) for broker in range(count)}
+    before, gone = created(topics, racks), random.randrange(count)
+    del racks[gone]
+    after = before | replace_brokers(before, racks, {gone}).assignments
+    assert all(set(replicas) - set(after[key]) == {gone} for key, replicas in before.items() if gone in replicas)
 
 
 def test_the_work_for_a_plan_grows_about_as_fast_as_the_number_of_topics():
