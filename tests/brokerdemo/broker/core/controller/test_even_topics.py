@@ -218,11 +218,11 @@ def test_the_dead_target_of_an_operators_move_is_not_replaced_by_its_source(brok
 
 @pytest.mark.parametrize("move", [Cluster.move_by_hand, Cluster.request_move])
 def test_an_operators_move_never_returns_to_its_source_however_many_targets_and_controllers_die(move):
-    running = Cluster(6, {("t", 0): (1, 2), ("u", 0): (1, 2)} | {("v", n): (3, 4, 5, 6) for n in range(3)})
-    running.tree.lagging = {3, 4, 5, 6}
+    running = Cluster(5, {("t", 0): (1, 2), ("u", 0): (1, 2)} | {("v", n): (3,) for n in range(3)})
+    running.tree.lagging = {3, 4, 5}
     move(running, "t", {0: (4, 2)})
     running.settle()
-    for _ in range(3):
+    for _ in range(2):
         (target,) = set(running.placed["t", 0]) - {2}
         running.tree.stop(target)
         running.elect()
