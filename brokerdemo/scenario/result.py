@@ -306,7 +306,7 @@ def worst_of(results: Iterable[Result]) -> Result:
 
 def _why_unmeasured(metric: str, run: Run, scenario: Scenario) -> str:
     """Say why a run has recorded nothing for a metric."""
-    if run.trouble:
+    if run.trouble and run.trouble.kind not in ("finding", "not_judged"):  # those come after the function's end
         return "the run did not get as far"
     if metric in scenario.metrics:
         return f"the scenario never calls `cluster.metric({metric!r}, ...)`"

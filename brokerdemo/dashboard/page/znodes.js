@@ -60,7 +60,7 @@ class Znodes {
     const isCompact = workers > WORKERS_WITH_ADDRESS_MAX;
     this.tree.classList.toggle("compact", isCompact);
     // The panel has room for /master and all of /workers. Only the settings may have to scroll.
-    const needed = 2 + Math.ceil(workers / (isCompact ? WORKERS_IN_COMPACT_ROW : 2));
+    const needed = 1 + (isCompact ? Math.ceil(workers / WORKERS_IN_COMPACT_ROW) : 1 + Math.ceil(workers / 2));
     const settings = lines.length - lines.findLastIndex((line) => line.matches(".child:not(.wide)")) - 1;
     this.section.style.setProperty("--needed", needed);
     this.section.style.setProperty("--rows", needed + settings);

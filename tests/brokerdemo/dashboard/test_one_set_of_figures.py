@@ -107,11 +107,11 @@ def test_all_figures_agree_in_a_real_cluster(cli, page):  # noqa: F811
         assert cli("config set cluster reassign.delay.ms=2000").code == 0
         page.goto(url)
         page.get_by_role("button", name="Start traffic").click()
-        expect(page.locator("body.with-clients")).to_be_attached()
+        page.wait_for_function("valuesOf(present.values, 'producer ').some((producer) => producer.is_writing)")
         for fault in "f1", "f2":
             assert cli("kill controller").code == 0
             page.wait_for_function(
-                "(id) => faultOf(id)?.moved_ms && faultOf(id).questions[1].truth !== null", arg=fault
+                "(id) => faultOf(id)?.moved_ms && faultOf(id).questions.every(({ truth }) => truth !== null)", arg=fault
             )
         assert cli("timeline").code == 0  # it records the producer's last waits
         page.get_by_role("button", name="Stop traffic").click()
