@@ -112,11 +112,11 @@ def test_at_a_terminal(zk: ForkedServer, client: Client, top: str, tmp_path: Pat
         terminal.type(f"addWatch {top}\n")
         terminal.expect(r" 2\] ")
         # A watch event is shown immediately, and the prompt and the partly typed line are redrawn after it.
-        terminal.type("get ")
-        terminal.expect("get ")
+        terminal.type("get /")
+        terminal.expect("get /")  # libedit echoes a character before it updates its buffer, so only "get " is certain
         client.set(top, b"new")
         terminal.expect(rf"WATCHER::\s+WatchedEvent .*NodeDataChanged path:{top} zxid: \d+\s+\[zk: .* 2\] get ")
-        terminal.type(f"{top}\n")
+        terminal.type(f"{top[1:]}\n")
         terminal.expect("new")
         terminal.expect(r" 3\] ")
         terminal.type("addauth digest alice:secret\n")
