@@ -238,7 +238,7 @@ def _find(name: str, recorded: list[Any] | None, verbose: bool) -> _Found:
 
 
 def _find_stop(name: str, recorded: list[Any] | None, verbose: bool) -> _Found | None:
-    """Return a stop, or None if there is none. Raise ClusterError for an unknown id of a stop or a move."""
+    """Return the stop or move that `name` selects, or None. Raise ClusterError if `name` is an unknown id of one."""
     model = None if recorded is None else ClusterModel(recorded)
     try:
         if model is None:

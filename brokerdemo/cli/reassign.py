@@ -252,7 +252,7 @@ async def _begin(admin: AdminClient, wanted: Mapping[PartitionKey, list[int] | N
         rejected = await admin.move(moves, rate)
         begun |= moves.keys() - rejected.keys()
         if rejected:
-            accepted = f" (but {some(starmap(partition_name, sorted(begun)))} can, and will)" if begun else ""
+            accepted = f" (accepted: {some(starmap(partition_name, sorted(begun)))})" if begun else ""
             raise _rejection(rejected, cannot + accepted, suggest(*STATUS))
 
 
@@ -269,8 +269,8 @@ async def _confirm(admin: AdminClient, expected: Mapping[PartitionKey, Collectio
             elif set(actual := partitions[where].replica_nodes) != set(replicas):
                 has = f"has the replicas {screen.ids(actual)}, not {screen.ids(replicas)}"
                 down = set(replicas) - set(actual) - {broker.node_id for broker in metadata.brokers}
-                cause = f", because broker {min(down)} is down" if down else ""
-                differences.append(f"{partition_name(*where)} {has}{cause}")
+                remark = f", and broker {min(down)} is down" if down else ""
+                differences.append(f"{partition_name(*where)} {has}{remark}")
         return some(differences, 1)
 
     if not expected:

@@ -35,7 +35,7 @@ class Soak:
 
     def __init__(self, directory: Path, thresholds: Sequence[Threshold]) -> None:
         self.limits = [it for it in thresholds if it.is_upper_limit and it.aggregation != "count"]
-        """Those of the thresholds by which one run can be worse than another."""
+        """The upper limits on single values. They rank the runs, so that the report can replay the worst."""
         self.began_ns = time.monotonic_ns()
         self.seconds = 0.0
         self.latest: Run | None = None

@@ -31,7 +31,7 @@ def confirm(*successive_replicas):
 def test_a_cancelled_move_is_no_success():
     with pytest.raises(ClusterError, match="cancelled") as caught:
         confirm([1, 2, 3])
-    assert caught.value.why == "demo/0 has the replicas 1,2,3, not 1,2,4, because broker 4 is down"
+    assert caught.value.why == "demo/0 has the replicas 1,2,3, not 1,2,4, and broker 4 is down"
 
 
 def test_metadata_that_lags_behind_is_no_failure():

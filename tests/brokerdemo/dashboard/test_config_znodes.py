@@ -27,7 +27,7 @@ def test_a_read_replaces_what_was_set_in_an_open_page_and_after_a_reload():
     assert shown(recording) == shown(Recording(log.events)) == {"/config/cluster": "log.level=debug"}
 
 
-@pytest.mark.long
+@pytest.mark.processes
 def test_every_way_to_change_a_setting_reaches_the_page(cli):  # noqa: F811
     assert cli("up -d -n 3 --base-port auto --load 0").code == 0
     client = ControlClient.find(timeout_s=50)

@@ -31,7 +31,7 @@ from brokerdemo.kafka.errors import ErrorCode
 OK, REFUSED = ErrorCode.NONE, ErrorCode.POLICY_VIOLATION
 REPLICAS_MAX = 10
 TOPICS = {"a": [1, 2] * 4, "b": [1, 2] * 4}
-"""The broker of each partition. Both brokers have room for two more replicas."""
+"""For each topic, the broker that has each partition. Both brokers have room for two more replicas."""
 
 
 def assignments(brokers: list[int]) -> dict[int, ReplicaAssignment]:

@@ -179,7 +179,7 @@ def test_a_loss_moves_another_replica_if_evenness_needs_that():
 
 
 SKEWED = {(t, n): (first + n % 2, first + 1 - n % 2) for t, first in (("a", 1), ("b", 3)) for n in range(4)}
-"""Even in total only, as earlier releases have left it."""
+"""A placement in which all brokers have as many replicas, but each topic is on only two of them."""
 
 
 def test_a_restart_leaves_uneven_topics_alone_until_a_rebalance_is_requested():
