@@ -45,6 +45,25 @@ class MemberSample(TypedDict):
     """If its heartbeat is overdue: the monotonic time at which its session expires, and its timeout, both in ms."""
 
 
+class GroupReading(TypedDict):
+    """What a fault or a stop has meant for the readers of a consumer group. Times count from its beginning."""
+
+    stalled_ms: float
+    """The longest time for which the group read nothing of a partition that had records for it; 0 if it never did."""
+    partitions: list[str]
+    """Up to 50 partitions with such a stall, the longest first."""
+    is_ongoing: bool
+    """Whether the group is stalled now."""
+    peak_lag: int
+    """The most records that were written and that the group had yet to read, over all its partitions."""
+    caught_up_ms: float | None
+    """When the lag was back to normal; 0 if it never left that. Null until then."""
+    read_again: int | None
+    """The records that the brokers have sent to the group once more. Null if that is not known."""
+    is_gone: NotRequired[bool]
+    """True if the group has no members now."""
+
+
 class GroupSample(TypedDict):
     """A consumer group, as its coordinator sees it."""
 

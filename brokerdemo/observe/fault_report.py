@@ -17,7 +17,7 @@ from brokerdemo.common.event_types import (
     Lost,
     Outage,
 )
-from brokerdemo.common.samples import Gap, Silence
+from brokerdemo.common.samples import Gap, GroupReading, Silence
 from brokerdemo.observe.broker_stops import BrokerStop
 
 STAGES: Final = ("detected", "controller", "reassigned", "serving", "first_ack")
@@ -190,6 +190,8 @@ class UsersReport(TypedDict):
     """The ongoing or the longest silence of each producer that had one of more than a second, by client id."""
     groups: NotRequired[dict[str, GroupOutage]]
     """The ongoing or the longest outage of each consumer group that had one."""
+    readers: NotRequired[dict[str, GroupReading]]
+    """Each consumer group that was reading, also if it was not affected. Any other group was not measured."""
     written: NotRequired[list[str]]
     """The partitions to which producers were writing, up to 50 for each producer."""
 
