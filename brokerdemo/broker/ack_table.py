@@ -10,7 +10,7 @@ An entry does not say which offsets in its range were not acknowledged. So the e
 latest runs of consecutive acknowledged offsets, and by the number of runs so far.
 
 A partition's committed transactions have entries of their own, under `commits_of`. Their offsets are those at which the
-transactions began.
+transactions began. A coordinator's entries only have an `end`, below which its log must not be cut.
 """
 
 import mmap
@@ -79,6 +79,11 @@ def commits_of(key: PartitionKey) -> PartitionKey:
     return f"{key[0]}/commits", key[1]
 
 
+def offsets_of(key: PartitionKey, group: str) -> PartitionKey:
+    """Return the key of one group's commits in its partition of `__consumer_offsets`."""
+    return f"{key[0]}/group {group}", key[1]
+
+
 class AckTableWriter:
     """The broker's side of the table. A broker that has no supervisor passes no `fd`, and gets a private table."""
 
@@ -91,14 +96,9 @@ class AckTableWriter:
 
     def note(self, key: PartitionKey, leader_epoch: int, offsets: range, acks: int) -> None:
         """Record that these offsets are acknowledged to a producer, which has asked for `acks` 1 or all."""
-        words, at = self._words, self._positions.get(key)
-        if at is None or words[at + _LEADER_EPOCH] != leader_epoch:
-            if words[0] == ENTRIES_MAX:
-                return
-            at = self._positions[key] = 1 + words[0] * _WORDS
-            for field, value in enumerate(AckedOffsets(hash_of(key), leader_epoch, offsets.start, offsets.start, 0, 0)):
-                words[at + field] = value
-            words[0] += 1
+        words, at = self._words, self._entry_at(key, leader_epoch, offsets.start)
+        if at is None:
+            return
         if offsets.start > words[at + _END_WITH_ACKS_1] and offsets.start > words[at + _END_WITH_ACKS_ALL]:
             words[at + _CONTIGUOUS_FROM] = offsets.start
         elif offsets.start < words[at + _FIRST]:  # a later write with acks=1 has overtaken this one
@@ -106,6 +106,23 @@ class AckTableWriter:
         end = at + (_END_WITH_ACKS_ALL if acks == ACKS_ALL else _END_WITH_ACKS_1)
         words[end] = max(words[end], offsets.stop)
         self._note_run(key, at, offsets, acks)
+
+    def set_end(self, key: PartitionKey, leader_epoch: int, end: int) -> None:
+        """Record that a coordinator has acknowledged something that needs its log up to `end`, and no more."""
+        if (at := self._entry_at(key, leader_epoch, 0)) is not None:
+            self._words[at + _END_WITH_ACKS_ALL] = end
+
+    def _entry_at(self, key: PartitionKey, leader_epoch: int, first: int) -> int | None:
+        """Return the index of an entry's first word, or None if the table is full. A new entry begins at `first`."""
+        words, at = self._words, self._positions.get(key)
+        if at is None or words[at + _LEADER_EPOCH] != leader_epoch:
+            if words[0] == ENTRIES_MAX:
+                return None
+            at = self._positions[key] = 1 + words[0] * _WORDS
+            for field, value in enumerate(AckedOffsets(hash_of(key), leader_epoch, first, first, 0, 0)):
+                words[at + field] = value
+            words[0] += 1
+        return at
 
     def _note_run(self, key: PartitionKey, entry_at: int, offsets: range, acks: int) -> None:
         words, at = self._words, self._runs.get(key, _RING_AT)

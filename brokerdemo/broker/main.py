@@ -201,6 +201,7 @@ class Broker:
                 "reason": reason,
                 "deleted_znode": self._fence.deleted_znode,
                 "has_session": self._fence.has_session,
+                "keeps_serving": self._serves_while_fenced,
             }
         )
 

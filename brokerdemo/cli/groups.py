@@ -148,7 +148,7 @@ async def _watch(
                 screen.redraw(
                     [current]
                     if isinstance(current, str)
-                    else [_summary(name, current), *_tables(current), *_missing_ends(current.ends)]
+                    else [_summary(name, current), *_tables(current), *_warnings(current)]
                 )
             elif current == shown:
                 pass
@@ -166,7 +166,7 @@ async def _watch(
 
 def _show(name: str, described: _Described, *, as_json: bool) -> None:
     group, ends, silent = described
-    for warning in _missing_ends(ends):
+    for warning in _warnings(described):
         screen.warn(warning)
     if not as_json:
         screen.say(_summary(name, described))
@@ -183,9 +183,14 @@ def _show(name: str, described: _Described, *, as_json: bool) -> None:
     screen.emit({**fields, "partitions": _partitions(group, ends)}, schema="brokerdemo.group/1")
 
 
-def _missing_ends(ends: Ends) -> list[str]:
+def _warnings(described: _Described) -> list[str]:
+    group, ends = described.group, described.ends
     reasons = dict.fromkeys(end.why for end in ends.values() if isinstance(end, Unavailable))
-    return [f"some end offsets and lags are unknown: {some(reasons)}"] if reasons else []
+    warnings = [f"some end offsets and lags are unknown: {some(reasons)}"] if reasons else []
+    rows = (row for row in _partitions(group, ends) if row["lag"] is not None and row["lag"] < 0)
+    if beyond := [partition_name(row["topic"], row["partition"]) for row in rows]:
+        warnings.append(f"the committed offset is beyond the end of {some(beyond)}, so the group may skip records")
+    return warnings
 
 
 def _partitions(group: GroupDescription, ends: Ends) -> list[dict[str, Any]]:
@@ -194,7 +199,7 @@ def _partitions(group: GroupDescription, ends: Ends) -> list[dict[str, Any]]:
     for (topic, partition), known_end in sorted(ends.items()):
         offset = group.offsets.get((topic, partition))
         end = None if isinstance(known_end, Unavailable) else known_end
-        lag = None if offset is None or end is None else max(0, end - offset)
+        lag = None if offset is None or end is None else end - offset
         member = readers[topic, partition].member_id if (topic, partition) in readers else None
         rows.append(
             {"topic": topic, "partition": partition, "offset": offset, "end": end, "lag": lag, "member": member}

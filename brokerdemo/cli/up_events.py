@@ -129,7 +129,8 @@ def _final_results(reports: list[FaultReport], incident: IncidentReport | None) 
     """Return the text and the colour of each result that has a value. A result with a new key is worth a new line."""
     results: dict[object, types.Statement] = {}
     for result in summary_of(reports, incident).results:
-        is_harm = isinstance(result, types.RecordsLost | types.PartitionsOut | types.ProducerGap | types.GroupsOut)
+        is_loss = isinstance(result, types.RecordsLost | types.TransactionLost | types.OffsetsLost)
+        is_harm = is_loss or isinstance(result, types.PartitionsOut | types.ProducerGap | types.GroupsOut)
         if isinstance(result, types.Recovery | types.Replicated) and result.ms is not None:
             results[type(result), result.ms] = result
         elif isinstance(result, types.Probed) and not result.check.unreadable:

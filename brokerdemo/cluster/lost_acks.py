@@ -6,13 +6,14 @@ client and any setting of `acks`. A truncation of records that nobody has acknow
 are records that retention or DeleteRecords had deleted before.
 
 A transaction that was committed, and is open again in a new leader's log, has lost its marker. It will be aborted.
+A cut of a coordinator's log loses the commits that it has acknowledged there, which are reported as `commits_lost`.
 """
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from brokerdemo.broker.ack_table import AckedOffsets, AckTableReader, commits_of
+from brokerdemo.broker.ack_table import AckedOffsets, AckTableReader, commits_of, offsets_of
 from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.processes.fault_table import is_client_end
 from brokerdemo.common.event_types import (
@@ -26,8 +27,8 @@ from brokerdemo.common.event_types import (
     is_evidence,
     names_of,
 )
-from brokerdemo.common.internal_topics import OWN_TOPICS
-from brokerdemo.common.topic_partition import TopicPartition
+from brokerdemo.common.internal_topics import INTERNAL_TOPICS, OFFSETS_TOPIC, PROBER_TOPIC, TRANSACTIONS_TOPIC
+from brokerdemo.common.topic_partition import PartitionKey, TopicPartition
 from brokerdemo.kafka.api.produce import ACKS_ALL
 from brokerdemo.observe.model.cluster_model import Update
 from brokerdemo.observe.model.entities import PartitionChange, Process
@@ -60,6 +61,8 @@ class _History:
     """The offsets that were reported as lost."""
     aborted: set[int] = field(default_factory=set)
     """The first offsets of the transactions whose commit was reported as lost."""
+    judged: set[tuple[PartitionKey, _EntryId]] = field(default_factory=set)
+    """The entries of a coordinator that were reported as lost."""
 
 
 def _kept_ends(entries: Mapping[_EntryId, AckedOffsets], cuts: list[Cut]) -> dict[_EntryId, int]:
@@ -126,14 +129,14 @@ class LostAcks:
         takes over. Offsets 90 to 99 are lost now, although broker 1 truncates them only if it returns.
         """
         key = TopicPartition(event["topic"], event["partition"])
-        if key.topic in OWN_TOPICS or key not in self._state.partitions:
+        if key.topic == PROBER_TOPIC or key not in self._state.partitions:
             return
         cut = Cut(event["leader_epoch"], event["log_end_offset"])
         if (history := self._histories.get(key)) is None:
             history = self._histories[key] = _History(cut.leader_epoch, inherited=cut.offset)
         self._report([*self._cut(key, cut), *self._lost_commits(key, event)])
         history.leaders.add(event["broker"])
-        if len(history.leaders) > 1 and self._has_stale_leader(key):
+        if len(history.leaders) > 1 and key.topic not in INTERNAL_TOPICS and self._has_stale_leader(key):
             self._with_stale_leader.add(key)
 
     def _lost_commits(self, key: TopicPartition, started: LeaderStarted) -> Iterator[Lost]:
@@ -182,7 +185,33 @@ class LostAcks:
 
     def _cut(self, key: TopicPartition, cut: Cut) -> list[Lost]:
         self._histories[key].cuts.append(cut)
-        return list(self._newly_lost(key))
+        if key.topic == OFFSETS_TOPIC:
+            self._report_lost_offsets(key)
+        elif key.topic == TRANSACTIONS_TOPIC:
+            self._report_lost_transaction(key, cut)
+        else:
+            return list(self._newly_lost(key))
+        return []
+
+    def _report_lost_offsets(self, key: TopicPartition) -> None:
+        if self._is_newly_cut(key, key, dict(self._acknowledged(key))):
+            keys = {group: offsets_of(key, group) for group in self._state.groups_by_partition().get(key, ())}
+            groups = [group for group, own in keys.items() if self._is_newly_cut(key, own, self._entries(key, own))]
+            self._log.emit({"event": "commits_lost", "of": "offsets", "groups": groups})
+
+    def _report_lost_transaction(self, key: TopicPartition, cut: Cut) -> None:
+        """Judge the last coordinator before a cut. It has taken over the unmarked commits of all earlier ones."""
+        earlier = [item for item in self._entries(key, key).items() if item[1].leader_epoch < cut.leader_epoch]
+        if earlier and self._is_newly_cut(key, key, dict([max(earlier, key=lambda item: item[1].leader_epoch)])):
+            self._log.emit({"event": "commits_lost", "of": "transaction", "groups": []})
+
+    def _is_newly_cut(self, key: TopicPartition, own: PartitionKey, entries: Mapping[_EntryId, AckedOffsets]) -> bool:
+        """Return True if the cuts of a coordinator's log have hit one of the entries of `own` for the first time."""
+        history = self._histories[key]
+        kept_ends = _kept_ends(entries, history.cuts) if entries else {}
+        hit = {(own, entry) for entry, acked in entries.items() if kept_ends[entry] < acked.end} - history.judged
+        history.judged |= hit
+        return bool(hit)
 
     def _newly_lost(self, key: TopicPartition) -> Iterator[Lost]:
         history, entries = self._histories[key], dict(self._acknowledged(key))
@@ -230,14 +259,21 @@ class LostAcks:
                 next_offset = part.stop
 
     def _acknowledged(self, key: TopicPartition) -> Iterator[tuple[_EntryId, AckedOffsets]]:
-        """Yield the entries of a partition, without those of a deleted topic of the same name."""
+        """Yield the entries of a partition, and one for the records that it has inherited."""
         history = self._histories[key]
         if history.inherited:
             yield (None, 0), AckedOffsets(0, history.first_epoch - 1, 0, history.inherited, 0, history.inherited)
-        for broker in sorted(history.leaders & self._tables.keys()):
-            for number, acked in enumerate(self._tables[broker].entries(key)):
-                if acked.leader_epoch >= history.first_epoch:
-                    yield (broker, number), acked
+        yield from self._entries(key, key).items()
+
+    def _entries(self, key: TopicPartition, own: PartitionKey) -> dict[_EntryId, AckedOffsets]:
+        """Return what a partition's leaders have noted under the key `own`, except for a deleted topic of its name."""
+        history = self._histories[key]
+        return {
+            (broker, number): acked
+            for broker in sorted(history.leaders & self._tables.keys())
+            for number, acked in enumerate(self._tables[broker].entries(own))
+            if acked.leader_epoch >= history.first_epoch
+        }
 
     def _may_lose_responses(self, broker: int | None) -> bool:
         """Return True if a producer may not have got the last acknowledgements that a broker has sent.

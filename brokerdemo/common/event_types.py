@@ -566,6 +566,16 @@ class RecordsLost(Attributable):
     records: list[Lost]
 
 
+class CommitsLost(Attributable):
+    """Commits that a coordinator on this host has acknowledged are lost, because its log has lost their records."""
+
+    event: Literal["commits_lost"]
+    of: Literal["offsets", "transaction"]
+    """A `transaction` was committed, and some of its partitions had yet to confirm their marker. It will be aborted."""
+    groups: list[str]
+    """The groups that have lost committed offsets, as far as they are known."""
+
+
 class RegistrationEnded(OfBroker):
     """The supervisor has seen that a broker's znode `/workers/<id>` is gone. That needs no controller."""
 
@@ -696,10 +706,7 @@ class SessionTimeoutChanged(OfBroker):
 
 
 class BrokerFenced(OfBroker):
-    """A broker has stopped serving, because its session or its registration may have ended.
-
-    With `--like-kafka`, it keeps serving clients, and only stops acting as the controller.
-    """
+    """A broker has stopped serving and acting as the controller, because its registration may have ended."""
 
     event: Literal["broker_fenced"]
     reason: str
@@ -707,10 +714,12 @@ class BrokerFenced(OfBroker):
     """`/workers/<id>`, if the broker has read that it is gone while its session is alive."""
     has_session: NotRequired[bool]
     """True if the broker's session is alive, and a client has deleted or overwritten its registration."""
+    keeps_serving: NotRequired[bool]
+    """True with `--like-kafka`: it goes on serving clients, and only stops acting as the controller."""
 
 
 class BrokerUnfenced(OfBroker):
-    """A fenced broker has confirmed that its session and its registration still exist, and serves again."""
+    """A fenced broker has confirmed that its session and its registration still exist."""
 
     event: Literal["broker_unfenced"]
     zxid: int
@@ -1203,6 +1212,7 @@ SupervisorEvent = (
     | TopicCreated
     | BrokersSampled
     | RecordsLost
+    | CommitsLost
     | StopBegan
     | BrokerContinued
     | BrokerInSync
@@ -1281,6 +1291,7 @@ EventName = Literal[
     "cluster_ready",
     "cluster_starting",
     "cluster_stopping",
+    "commits_lost",
     "config_applied",
     "config_rejected",
     "config_written",

@@ -44,8 +44,11 @@ _LABELS: Final[Mapping[object, str]] = {
     t.RecordsChecked: "check",
     t.Rebalanced: "rebalance",
     t.RecordsLost: "lost",
+    t.OffsetsLost: "lost",
+    t.TransactionLost: "lost",
     ProcessStep.EXITED: "exit",
     ProcessStep.FENCED: "fenced",
+    ProcessStep.SERVES_IN_DOUBT: "in doubt",
     ProcessStep.RESUMED: "resumed",
     ReplicaStep.LEADS: "first leader",
     ReplicaStep.ADDED: "copy",
@@ -144,6 +147,8 @@ def _losses(events: Sequence[BaseEvent]) -> Iterator[_Captioned]:
     for number, (event, following) in enumerate(zip_longest(losses, losses[1:]), 1):
         if following is None or following["t_ns"] - event["t_ns"] > BURST_NS:
             yield event, answers.total_of(lost for earlier in losses[:number] for lost in earlier["records"])
+    for commits in (event for event in events if is_a(event, ev.CommitsLost)):
+        yield commits, answers.lost_commits([commits])[0]
 
 
 def final_answers(outcome: Outcome) -> list[t.Statement]:

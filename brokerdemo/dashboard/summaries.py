@@ -45,7 +45,8 @@ _OUTCOMES: Final = {
     RecoveryVerdict.NEEDS_LOAD: "not judged",
 }
 """What a row shows in place of a recovery time."""
-_ANSWERS: Final = (t.RecordsLost, t.NoLoss, t.PartitionsOut, t.ProducerGap, t.Probed, t.ProducerSilent, t.GroupsOut)
+_LOSSES: Final = (t.RecordsLost, t.TransactionLost, t.OffsetsLost, t.NoLoss)
+_ANSWERS: Final = (*_LOSSES, t.PartitionsOut, t.ProducerGap, t.Probed, t.ProducerSilent, t.GroupsOut)
 """The results of `timeline` that the line below the grid has, the most important first."""
 
 
@@ -154,6 +155,7 @@ def incident_summary(commands: Mapping[Record, Reports], outcome: Outcome, found
     # The total includes what the other two say about users' partitions.
     of_users = [total] if lost else [measurements.given_up(reports), *(record.client_check for record in commands)]
     losses = [loss for loss in (*of_users, measurements.records(reports)) if loss and _is_alarming(loss)]
+    losses += [result for result in shown.results if isinstance(result, t.TransactionLost | t.OffsetsLost)]
     # The line has the same total as the banner, even if some records were lost after the recovery.
     replaced = (t.RecordsLost, t.NoLoss) if lost else t.RecordsLost
     results = [*([total] if lost else []), *(result for result in shown.results if not isinstance(result, replaced))]

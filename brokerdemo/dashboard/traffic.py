@@ -113,9 +113,9 @@ def _silent_members(groups: Values, leaders: Values) -> Iterator[t.MemberSilent]
             if member["state"] == "live":
                 continue
             owned, offsets = member["partitions"], group["offsets"]
-            lag = None
-            if all(partition in leaders and partition in offsets for partition in owned):
-                lag = sum(max(0, leaders[partition][HIGH_WATERMARK] - offsets[partition]) for partition in owned)
+            lags = [leaders[own][HIGH_WATERMARK] - offsets[own] for own in owned if own in leaders and own in offsets]
+            is_known = len(lags) == len(owned) and min(lags, default=0) >= 0  # an offset may be beyond the end
+            lag = sum(lags) if is_known else None
             yield t.MemberSilent(member["letter"], name, member["state"], lag)
 
 

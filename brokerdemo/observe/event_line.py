@@ -17,7 +17,7 @@ from brokerdemo.common.process_names import process_name, processes_name
 from brokerdemo.common.visible_text import visible_line
 lazy from brokerdemo.faults.active import lasting_fault
 lazy from brokerdemo.faults.kinds import Deletion, kind_of
-lazy from brokerdemo.observe.statements import conditions, wording
+lazy from brokerdemo.observe.statements import answers, conditions, wording
 
 _FRAME = {*EVERY, "seq", "fault", "ok"}
 _CAUSES_OF_LOSS = {
@@ -34,8 +34,7 @@ _TEMPLATES = {
     ev.RequestFaultStruck: "{rule} is triggered: {at}, client {client_id}",
     ev.BrokerStopping: "broker {broker} begins a controlled shutdown",
     ev.BrokerRemoved: "broker {broker} is stopped, and its data deleted",
-    ev.BrokerFenced: "broker {broker} fences itself: {reason}",
-    ev.BrokerUnfenced: "the registration of broker {broker} survived; it serves again",
+    ev.BrokerUnfenced: "the registration of broker {broker} has survived",
     ev.SessionExpired: "the session of broker {broker} has ended, so it is rejected",
     ev.SessionTimeoutChanged: "the session timeout of broker {broker} is {session_timeout_ms} ms from now on",
     ev.DiskFailed: "broker {broker} stops: {reason}",
@@ -264,6 +263,9 @@ def _about_brokers(e: BaseEvent) -> str | None:
     if is_a(e, ev.LoginRejected | ev.ConnectionClosed):
         action = "rejects the login of" if is_a(e, ev.LoginRejected) else "disconnects"
         return f"broker {e['broker']} {action} client {e['client_id'] or 'without an id'}: {e['reason']}"
+    if is_a(e, ev.BrokerFenced):
+        action = "doubts its registration, but keeps serving clients" if e.get("keeps_serving") else "fences itself"
+        return f"broker {e['broker']} {action}: {e['reason']}"
     if is_a(e, ev.ConfigRejected):
         return f"broker {e['broker']} rejects a value: {describe_rejection(e)}"
     return None
@@ -284,6 +286,8 @@ def _about_partitions(e: BaseEvent) -> str | None:
     if is_a(e, ev.RecordsLost):
         ranges = (f"{loss['partition']} offsets {loss['first']} to {loss['last']}" for loss in e["records"])
         return f"acknowledged records are lost: {some(ranges)}"
+    if is_a(e, ev.CommitsLost):
+        return wording.say(answers.lost_commits([e])[0])
     if is_a(e, ev.AssignmentPlanned):
         return _plan(e)
     if is_a(e, ev.AssignmentWritten):
@@ -355,6 +359,7 @@ _EVENTS_OF: Mapping[str, tuple[str, ...]] = {
         "process_exited",
         "records_given_up",
         "records_lost",
+        "commits_lost",
         "unclean_election",
         "write_failed",
     ),

@@ -7,6 +7,7 @@ from typing import Final, NotRequired, TypedDict, final
 
 from brokerdemo.common.event_types import (
     Action,
+    CommitsLost,
     Conditions,
     Controller,
     CoordinationLeader,
@@ -178,6 +179,8 @@ class UsersReport(TypedDict):
     """The acknowledged records that are lost."""
     lost_after: NotRequired[list[Lost]]
     """Those that were lost after the recovery, as in a reassignment or a later restart. They are not in `lost`."""
+    lost_commits: NotRequired[list[CommitsLost]]
+    """The losses of committed offsets, and of the commits of transactions."""
     outages: dict[str, PartitionOutage]
     """For each partition that was out: its ongoing outage, or else its longest. Slow writes are no such outage."""
     outages_after: dict[str, PartitionOutage]

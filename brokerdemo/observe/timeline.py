@@ -233,6 +233,8 @@ def role_of(statement: t.Statement) -> str:
     match statement:
         case t.Recovery(RecoveryVerdict.NOT_RECOVERED) | t.Unwritable() | t.RecordsLost():
             return "bad"
+        case t.OffsetsLost() | t.TransactionLost():
+            return "bad"
         # Without a time, the verdict confirms nothing: writes are delayed, nothing is judged, or no failover was seen.
         case t.Recovery(_, ms) | t.Repaired(ms=ms):
             return "warn" if ms is None else "good"

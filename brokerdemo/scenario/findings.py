@@ -1,9 +1,9 @@
 """Applies the rule of all our tools to a run: a loss or a stall fails it, even if no threshold asks about them."""
 
 from collections.abc import Sequence
-from typing import NamedTuple
+from typing import NamedTuple, cast
 
-from brokerdemo.common.event_types import RecordsChecked
+from brokerdemo.common.event_types import CommitsLost, RecordsChecked
 from brokerdemo.common.plurals import plural
 from brokerdemo.observe.statements import answers
 from brokerdemo.observe.statements.wording import say
@@ -39,7 +39,11 @@ def judge(run: Run, scenario: Scenario, seen: Seen) -> None:
     run.lost = max(of_users.records, of_load) if is_counted_twice else of_users.records + of_load
     if any(map(_decides_about_losses, scenario.thresholds)):
         of_load = 0  # that limit is judged as written
+    commits = answers.lost_commits(
+        [cast("CommitsLost", event) for event in seen.events if event["event"] == "commits_lost"]
+    )
     losses = [say(of_users)] if ranges else []
+    losses += map(say, commits)
     losses += [f"the load has lost {plural(of_load, 'acknowledged record')}"] if of_load else []
     sentences = {"lost": "; ".join(losses), "stuck": "writes of the load still wait, although the cluster is healed"}
     doubts = [with_advice(name, sentence) for name, sentence in seen.doubts if name not in scenario.accepted]
@@ -47,7 +51,7 @@ def judge(run: Run, scenario: Scenario, seen: Seen) -> None:
         is_triggered=not doubts,
         is_finished=seen.final_check is None or seen.final_check["waiting_ms"] is None,
         is_compared=not seen.not_compared,
-        lost=of_users.records + of_load,
+        lost=of_users.records + of_load + len(commits),
         accepted=scenario.accepted.intersection(ACCEPTABLE),
     )
     run.accepted = {finding: sentences[finding] for finding in evidence.accepted_findings}

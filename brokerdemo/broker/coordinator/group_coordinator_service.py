@@ -11,6 +11,7 @@ from functools import partial
 
 import trio
 
+from brokerdemo.broker.ack_table import offsets_of
 from brokerdemo.broker.config.live_settings import LiveSettings
 from brokerdemo.broker.coordinator.coordinator_runtime import CoordinatorRuntime
 from brokerdemo.broker.core.coordinator.group.classic_group import ClassicGroup, ClassicState
@@ -193,10 +194,19 @@ class GroupCoordinatorService(CoordinatorRuntime[GroupMetadataManager]):
 
         With a `producer`, the offsets take effect only when its transaction commits.
         """
+        end = self._log_end_offset(shard) + len(offsets)
+
+        def note_and_acknowledge(error: ErrorCode) -> None:
+            if error is ErrorCode.NONE and offsets and (log := self._log_of(shard)) is not None:
+                where = OFFSETS_TOPIC, shard.number
+                for key in (where, offsets_of(where, offsets[0][0].group)):
+                    self._replicas.channel.ack_table.set_end(key, log.leader_epoch, end)
+            done(error)
+
         if producer == NO_PRODUCER:
-            self._change_offsets(shard, [*offsets], done)
+            self._change_offsets(shard, [*offsets], note_and_acknowledge)
         else:
-            self._write(shard, records_of(offsets, wall_ms()), done, producer)
+            self._write(shard, records_of(offsets, wall_ms()), note_and_acknowledge, producer)
 
     def end_transaction(
         self,

@@ -123,6 +123,8 @@ class TransactionCoordinatorService(CoordinatorRuntime[TransactionStateManager])
         self._replicas.channel.log("info", "transactions_loaded", partition=state.number, **fields)
         for transaction in list(state.transactions.values()):
             self.process_outputs(state, transaction)
+        if state.transactions:
+            self._note_unmarked_commits(state)  # even if there is none, so that those of earlier leaders do not count
 
     def _stand_down(self, state: TransactionStateManager) -> None:
         for transaction in list(state.transactions.values()):
@@ -137,7 +139,10 @@ class TransactionCoordinatorService(CoordinatorRuntime[TransactionStateManager])
 
     def process_outputs(self, shard: TransactionStateManager, transaction: Transaction) -> None:
         """Send the transaction's pending responses, append its writes, start its markers and schedule its timeout."""
-        transactional_id = transaction.transactional_id
+        transactional_id, stored = transaction.transactional_id, transaction.stored
+        if transaction.decided and stored is not None and stored.state is TxnState.PREPARE_COMMIT:
+            shard.unmarked_commits[transactional_id] = shard.end_of(transactional_id)
+            self._note_unmarked_commits(shard)
         while transaction.answers:
             answer = transaction.answers.pop(0)
             answer.respond(answer.error, answer.producer)
@@ -152,6 +157,12 @@ class TransactionCoordinatorService(CoordinatorRuntime[TransactionStateManager])
             shard.transactions.pop(transactional_id, None)
         if (due_ms := transaction.next_deadline_ms()) < NEVER_MS:
             self._watch_time(shard, transactional_id, monotonic_ms() + max(0, due_ms - wall_ms()))
+
+    def _note_unmarked_commits(self, shard: TransactionStateManager) -> None:
+        """Tell the supervisor how much of the log the acknowledged commits need, until their markers are written."""
+        if (log := self._log_of(shard)) is not None:
+            end = max(shard.unmarked_commits.values(), default=0)
+            self._replicas.channel.ack_table.set_end((TRANSACTIONS_TOPIC, shard.number), log.leader_epoch, end)
 
     def _written(
         self, shard: TransactionStateManager, transaction: Transaction, write: Write, error: ErrorCode
@@ -209,6 +220,8 @@ class TransactionCoordinatorService(CoordinatorRuntime[TransactionStateManager])
                 pause_s = min(2 * pause_s, RETRY_MAX_S)
                 await self._metadata.until_each(left, self._metadata.is_settled, RETRY_MAX_S)
         if self._log_of(shard) is not None:
+            shard.unmarked_commits.pop(transaction.transactional_id, None)
+            self._note_unmarked_commits(shard)
             transaction.marked(wall_ms())
             self.process_outputs(shard, transaction)
 

@@ -154,11 +154,12 @@ class Clients {
 
 const canStartTraffic = (values) => "partition demo/0" in values;
 
-/** Return how many readable records of a partition a group has not committed, or undefined if that is unknown. */
+/** Return how many readable records of a partition a group has not committed, or undefined if that is unknown.
+ * An offset beyond the end gives no lag: the log has lost records, or its sample is the older one. */
 function lagOf(group, name, values) {
   const highWatermark = values[`partition ${name}`] && logsOf(name, values).highWatermark;
   const offset = group.offsets[name];
-  return highWatermark === undefined || offset === undefined ? undefined : Math.max(0, highWatermark - offset);
+  return offset <= highWatermark ? highWatermark - offset : undefined;
 }
 
 /** Return the names of the producers or of the groups of each topic. `topicsOf(value)` lists the topics of one. */

@@ -219,7 +219,7 @@ class ClusterModel:
                 if fault.has_moments and fault.moments.replicated_ns is None:
                     fault.impact.given_up += event["records"]
                     update.advance(fault)
-        elif is_a(event, ev.RecordsLost | ev.BrokersSampled) and self.latest:
+        elif is_a(event, ev.RecordsLost | ev.CommitsLost | ev.BrokersSampled) and self.latest:
             members = self.latest[0].incident[-TOUCHED_MAX:]
             update.touched |= {member.id: member for member in members if isinstance(member, Fault)}
         elif is_a(event, ev.GroupResumed | ev.GroupStoodStill):

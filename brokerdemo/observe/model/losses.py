@@ -18,6 +18,7 @@ class Losses:
 
     def __init__(self) -> None:
         self.latest: deque[Loss] = deque(maxlen=LOSSES_MAX)
+        self.commits: deque[ev.CommitsLost] = deque(maxlen=LOSSES_MAX)
         self.are_counted = False
         """True if the supervisor reports the loss of acknowledged records, as of the latest fault."""
 

@@ -121,7 +121,7 @@ class Stop(Member):
         if is_a(event, ev.MoveEnded) and event["stop"] == self.id:
             self.moved_ns, self.outcome = event["t_ns"], event.get("outcome")
         self.hides_waits = any(absence.action == "pause" and absence.back_ns is None for absence in self.absences)
-        return was_recovering or is_a(event, ev.BrokersSampled | ev.RecordsLost | ev.PartitionsChecked)
+        return was_recovering or is_a(event, ev.BrokersSampled | ev.RecordsLost | ev.CommitsLost | ev.PartitionsChecked)
 
     def settle(self, outages: Outages) -> bool:
         """Date the moments that have come after a removal or a move. Return True if there is a new one."""

@@ -69,6 +69,7 @@ def users_report(member: Member, state: State, shown: Sequence[Interval], facts:
         "is_over": recovered_ns < inf,
         "lost": lost,
         "lost_after": [loss for t_ns, loss in losses if t_ns >= harmless_ns],
+        "lost_commits": [loss for loss in state.losses.commits if member.t0_ns <= loss["t_ns"] < until_ns],
         "outages": _of_users(during, member),
         "outages_after": _of_users([outage for outage in outages if outage.began_ns > end_ns], member),
         "gaps": dict(sorted(gaps.items())),

@@ -11,7 +11,7 @@ from itertools import starmap
 from typing import Final, Literal
 
 from brokerdemo.common.durations import NS_PER_MS
-from brokerdemo.common.event_types import Lost
+from brokerdemo.common.event_types import CommitsLost, Lost
 from brokerdemo.common.events import in_display_order
 from brokerdemo.common.samples import Gap, Silence, as_ended, is_final, longest_with_others
 from brokerdemo.observe.fault_report import GroupOutage, PartitionOutage, UsersReport
@@ -36,6 +36,7 @@ def answers(reports: Reports) -> list[t.Measurement]:
     """Return both answers."""
     lost = loss(reports)
     losses: list[t.Measurement] = [*([lost] if lost else []), *_later_losses(reports)]
+    losses += lost_commits(users_of(reports)["lost_commits"])
     return [*losses, *partitions_out(reports), *_of_clients(reports)]
 
 
@@ -65,6 +66,7 @@ def users_of(reports: Reports, t0_ns: int = 0) -> UsersReport:
         "is_over": all(each.get("is_over") for each in users),
         "lost": list(lost.values()),
         "lost_after": [loss for key, loss in lost_after.items() if key not in lost],
+        "lost_commits": [*{loss["t_ns"]: loss for each in users for loss in each.get("lost_commits", ())}.values()],
         "outages": worst_outages("outages"),
         "outages_after": worst_outages("outages_after"),
         "gaps": {name: _longest_wait(own) for name, own in _by_name([each["gaps"] for each in users])},
@@ -107,6 +109,7 @@ def worst_of(runs: Mapping[int, Reports]) -> list[tuple[int | None, t.Measuremen
         worst.append(max(lost, key=lambda pair: pair[1].records))
     elif no_losses := [loss for loss in (NoLoss.NOT_JUDGED, NoLoss.SO_FAR, NoLoss.FINAL) if loss in losses.values()]:
         worst.append((None, no_losses[0]))  # the least certain
+    worst += [(number, loss) for number in runs for loss in lost_commits(users_of(runs[number])["lost_commits"])][:1]
     if outages := [(number, outage) for number in runs for outage in partitions_out(runs[number])]:
         number, longest = max(outages, key=lambda pair: pair[1].ms)
         worst.append((number if longest.subjects else None, longest))  # without subjects, no run had an outage
@@ -118,12 +121,14 @@ def worst_of(runs: Mapping[int, Reports]) -> list[tuple[int | None, t.Measuremen
 
 
 def loss(reports: Reports) -> t.RecordsLost | NoLoss | None:
-    """Return how many acknowledged records of users' partitions are lost."""
+    """Return how many acknowledged records of users' partitions are lost, unless that is not known."""
     if not any("users" in report for report in reports):
         return None
     users = users_of(reports)
     if users["lost"]:
         return total_of(users["lost"])
+    if any(loss["of"] == "transaction" for loss in users["lost_commits"]):
+        return None  # its coordinator does not know how many records it had
     if not users["counts_acks"]:
         return NoLoss.NOT_JUDGED
     if users["lost_after"]:
@@ -137,6 +142,16 @@ def _later_losses(reports: Reports) -> list[t.RecordsLost]:
     """Return a statement if records were lost after all these faults were over."""
     lost = users_of(reports)["lost_after"]
     return [total_of(lost)._replace(is_after_fault=True)] if lost else []
+
+
+def lost_commits(losses: Sequence[CommitsLost]) -> list[t.TransactionLost | t.OffsetsLost]:
+    """Return one statement if the commits of transactions are lost, and one if committed offsets are."""
+    statements: list[t.TransactionLost | t.OffsetsLost] = []
+    if transactions := sum(loss["of"] == "transaction" for loss in losses):
+        statements.append(t.TransactionLost(transactions))
+    if transactions < len(losses):
+        statements.append(t.OffsetsLost(tuple(sorted({group for loss in losses for group in loss["groups"]}))))
+    return statements
 
 
 def distinct(lost: Iterable[Lost]) -> dict[object, Lost]:

@@ -156,7 +156,8 @@ def _of_process(change: BrokerChange) -> Iterator[Listed]:
         yield t.ProcessChanged(who, ProcessStep.STOPPING)
     # Either event may leave the fence as it was. Example: `broker_fenced` arrives after the broker was killed.
     elif event in ("broker_fenced", "broker_unfenced") and after.is_fenced != was_fenced:
-        yield t.ProcessChanged(who, ProcessStep.FENCED if after.is_fenced else ProcessStep.UNFENCED)
+        fenced = ProcessStep.SERVES_IN_DOUBT if change.evidence.get("keeps_serving") else ProcessStep.FENCED
+        yield t.ProcessChanged(who, fenced if after.is_fenced else ProcessStep.UNFENCED)
 
 
 def _of_partition(change: PartitionChange) -> Iterator[Listed]:

@@ -22,7 +22,7 @@ type Processes = tuple[int | str, ...]
 ProcessStep = Enum(
     "ProcessStep",
     "STARTED STOPPING EXITED RESUMED REMOVED FENCED UNFENCED RESIGNED DISK_FAILED GAVE_UP_SESSION FOUND_SESSION_ENDED"
-    " LISTED UNLISTED ACCEPTS_CLIENTS DISCONNECTED CONNECTED",
+    " LISTED UNLISTED ACCEPTS_CLIENTS DISCONNECTED CONNECTED SERVES_IN_DOUBT",
 )
 ReplicaStep = Enum(
     "ReplicaStep", "LEADS LEFT_ISR JOINED_ISR ADDED REMOVED DISCARDED ELECTED_UNCLEANLY FOUND_DAMAGE REPAIRED GAVE_UP"
@@ -199,6 +199,18 @@ class RecordsLost(NamedTuple):
     is_after_fault: bool = False
     """True if they were lost after the recovery, so that the loss has another cause."""
     has_aborted: bool = False
+
+
+class OffsetsLost(NamedTuple):
+    """By the coordinators: these groups have lost committed offsets. Without `subjects`, the groups are not known."""
+
+    subjects: Names
+
+
+class TransactionLost(NamedTuple):
+    """By the coordinators: decisions to commit transactions are lost, before all their markers were written."""
+
+    at_least: int
 
 
 class NoLoss(Enum):
@@ -587,6 +599,8 @@ Measurement = (
     | MachineBusy
     | Method
     | RecordsLost
+    | OffsetsLost
+    | TransactionLost
     | NoLoss
     | PartitionsOut
     | Probed

@@ -43,7 +43,8 @@ _WORDS: Final[Mapping[object, str]] = {
     ProcessStep.RESUMED: "resume[s|]",
     ProcessStep.REMOVED: "[is|are] removed",
     ProcessStep.FENCED: "[fences itself|fence themselves]",
-    ProcessStep.UNFENCED: "[is|are] no longer fenced",
+    ProcessStep.SERVES_IN_DOUBT: "[doubts its|doubt their] registration, but [keeps|keep] serving clients",
+    ProcessStep.UNFENCED: "[has confirmed its|have confirmed their] registration",
     ProcessStep.RESIGNED: "resign[s|] as the controller",
     ProcessStep.DISK_FAILED: "report[s|] a disk failure",
     ProcessStep.GAVE_UP_SESSION: "[gives up its session|give up their sessions]",
@@ -151,6 +152,7 @@ _TERMS: Final[Mapping[object, str]] = {
     ProcessStep.STOPPING: "In a controlled shutdown, a broker asks for other leaders before it exits.",
     ProcessStep.RESUMED: "A paused process does not know what has happened meanwhile.",
     ProcessStep.FENCED: "By default, a broker that is unsure of its registration rejects requests.",
+    ProcessStep.SERVES_IN_DOUBT: "As in Kafka, it takes writes until it learns that it was replaced.",
     ProcessStep.FOUND_SESSION_ENDED: "The coordination service rejects every request of a session that has ended.",
     ProcessStep.GAVE_UP_SESSION: "A broker that cannot act stops its heartbeats, so that others can take over.",
     ReplicaStep.LEADS: "A new leader serves once it has learned of its election.",
@@ -392,6 +394,14 @@ def _measurement(measurement: t.Measurement, most: int) -> str:
             return f"after the recovery, {say(measurement._replace(is_after_fault=False), most)}"
         case t.RecordsLost():
             return _loss(measurement, most)
+        case t.OffsetsLost(()):
+            return "consumer groups may have lost committed offsets"
+        case t.OffsetsLost(names):
+            whose = f"{_inflect('group[|s]', names)} {some(names, most)}"
+            return f"{whose} {_inflect('[has|have]', names)} lost committed offsets, and may repeat or skip records"
+        case t.TransactionLost(at_least):
+            transactions = plural(at_least, "committed transaction")
+            return f"at least {transactions} {noun_for(at_least, 'is', 'are')} aborted, because the commit is lost"
         case t.PartitionsOut():
             return _partitions_out(measurement, most)
         case t.ProducerGap():

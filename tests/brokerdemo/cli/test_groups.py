@@ -62,3 +62,12 @@ def test_a_member_whose_heartbeat_is_overdue_is_marked(monkeypatch, capsys) -> N
     out, err = capsys.readouterr()
     assert err.endswith(", 1 silent\n")
     assert out.splitlines()[1].endswith("old /127.0.0.1 (silent)")
+
+
+def test_an_offset_beyond_the_end_is_a_negative_lag_with_a_warning(monkeypatch, capsys) -> None:
+    group = GroupDescription("Empty", "", [], {("orders", 0): 100})
+    monkeypatch.setattr(kafka_admin, "ask", lambda *asked: groups._Described(group, {("orders", 0): 40}, None))
+    assert app.run(["groups", "describe", "shop"]) == 0
+    out, err = capsys.readouterr()
+    assert out.splitlines()[-1].split() == ["orders", "0", "100", "40", "-60", "-"]
+    assert "beyond the end of orders/0" in err

@@ -8,6 +8,7 @@ from brokerdemo.broker import ack_table
 from brokerdemo.broker.ack_table import AckTables, AckTableWriter, commits_of
 from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.lost_acks import LostAcks
+from brokerdemo.common.topic_partition import TopicPartition
 from tests.brokerdemo.observe.recorded import Log
 from tests.work import calls_in
 
@@ -222,3 +223,18 @@ def test_the_work_for_a_new_leader_grows_no_faster_than_the_number_of_earlier_on
         return calls
 
     assert calls_after(100) < 10 * calls_after(10)
+
+
+@pytest.mark.parametrize(("successor_needs", "is_lost"), [(None, True), (0, False)], ids=["unmarked", "marked since"])
+def test_a_cut_of_the_transaction_log_loses_what_its_last_coordinator_had_yet_to_mark(start, successor_needs, is_lost):
+    cluster, log_key = start(), ("__transaction_state", 0)
+    where = {"topic": log_key[0], "partition": 0}
+    cluster.log.model.state.partitions[TopicPartition(*log_key)] = cluster.log.model.state.partitions["t", 0]
+    cluster.lead(1, 0, 0, **where)
+    cluster.writers[1].set_end(log_key, 0, 8)
+    cluster.lead(2, 1, 8, **where)
+    if successor_needs is not None:
+        cluster.writers[2].set_end(log_key, 1, successor_needs)
+    cluster.lead(3, 2, 7, **where)
+    cluster.lead(1, 3, 7, **where)
+    assert [loss["of"] for loss in cluster.log.model.state.losses.commits] == ["transaction"] * is_lost

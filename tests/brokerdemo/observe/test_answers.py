@@ -16,6 +16,27 @@ def lose_records(log, ms, first, last, *, is_exact=True, acks=("1",)):
     log.add(ms, "records_lost", records=[lost])
 
 
+def test_a_lost_commit_of_a_transaction_takes_the_place_of_no_loss():
+    log = killed_leader()
+    log.add(40, "commits_lost", of="offsets", groups=["billing"])
+    lost_offsets = "group billing has lost committed offsets, and may repeat or skip records"
+    assert lost_offsets in results(log)
+    assert "your topics lost no acknowledged record" in results(log)
+    log.add(50, "commits_lost", of="transaction", groups=[])
+    assert "at least 1 committed transaction is aborted, because the commit is lost" in results(log)
+    assert "lost no acknowledged record" not in results(log)
+
+
+@pytest.mark.parametrize(
+    ("keeps_serving", "said"), [(False, "fences itself"), (True, "doubts its registration, but keeps serving clients")]
+)
+def test_a_broker_that_keeps_serving_is_not_said_to_fence_itself(keeps_serving, said):
+    log = Log()
+    log.inject(0, "cut", 1, peers=["coordination"])
+    log.add(1_000, "broker_fenced", 1, reason="no reply", keeps_serving=keeps_serving)
+    assert f"broker 1 {said}" in " ".join(log.text().split())
+
+
 def test_a_kill_ends_with_four_lines_and_timeline_with_all():
     log = killed_leader()
     log.add(90, "replica_moves_scheduled", 4, broker=1, reason="broker_lost", in_ms=10_000)

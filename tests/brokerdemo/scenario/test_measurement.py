@@ -105,6 +105,7 @@ async def test_a_metric_has_a_value_only_with_evidence(checks, events, metric, e
 
 LOST = {"partition": "orders/0", "first": 3, "last": 8, "is_exact": True, "acks": ["1"]}
 USERS_LOSS = {"event": "records_lost", "records": [LOST]}
+OFFSETS_LOSS = {"event": "commits_lost", "of": "offsets", "groups": ["billing"]}
 
 
 @pytest.mark.parametrize(
@@ -114,6 +115,7 @@ USERS_LOSS = {"event": "records_lost", "records": [LOST]}
         pytest.param({}, [USERS_LOSS], {"thresholds": {"acked_lost": "count==0"}}, "finding", 6, id="a user's topic"),
         pytest.param({}, [USERS_LOSS], {"accept": "lost"}, None, 6, id="accepted"),
         pytest.param({}, [USERS_LOSS], {"accept": "stuck"}, "finding", 6, id="something else is accepted"),
+        pytest.param({}, [OFFSETS_LOSS], {}, "finding", 0, id="a group's offsets"),
         pytest.param({"lost": 3}, [], {}, "finding", 3, id="the load, without a threshold"),
         pytest.param({"lost": 3}, [], {"thresholds": {"acked_lost": "count<5"}}, None, 3, id="the threshold decides"),
         pytest.param({"lost": 3}, [], {"thresholds": {"acked_lost": "med==0"}}, "finding", 3, id="a weak threshold"),

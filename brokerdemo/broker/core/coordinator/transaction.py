@@ -488,6 +488,12 @@ class TransactionStateManager(StoredState):
     """
 
     transactions: dict[str, Transaction] = field(default_factory=dict)
+    unmarked_commits: dict[str, int] = field(default_factory=dict)
+    """The log offset after each decision to commit whose markers are being written, by transactional id."""
+
+    def end_of(self, transactional_id: str) -> int:
+        """Return the log offset after the latest record of a transactional id."""
+        return self.latest[_FORMAT.encode(_Key(transactional_id=transactional_id))].offset + 1
 
     def load(self) -> int:
         """Build the transactions from the replayed records. Return the number of unreadable records skipped."""

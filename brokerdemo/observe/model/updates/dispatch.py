@@ -32,6 +32,8 @@ def apply_event(state: State, event: BaseEvent) -> list[Change]:
         state.groups = frozenset(event["groups"]).union(() if is_complete else state.groups)
     elif is_a(event, ev.RecordsLost):
         state.losses.add(event)
+    elif is_a(event, ev.CommitsLost):
+        state.losses.commits.append(event)
     else:
         _apply_condition(step, event)
     return step.changes

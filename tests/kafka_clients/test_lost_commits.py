@@ -1,0 +1,59 @@
+"""A fault's report names the commits that a coordinator has acknowledged and lost."""
+
+import pytest
+from confluent_kafka import Consumer, Producer, TopicPartition
+
+from brokerdemo.observe.statements import answers
+from brokerdemo.observe.statements import types as t
+
+ONE_COPY = {
+    "offsets.topic.replication.factor": "1",
+    "offsets.topic.num.partitions": "1",
+    "transaction.state.log.replication.factor": "1",
+    "transaction.state.log.min.isr": "1",
+    "reassign.delay.ms": "-1",
+}
+PATIENCE_S = 60
+pytestmark = pytest.mark.brokers(n=2, session_timeout="8s", topics={"orders": (2, 1)}, settings=ONE_COPY)
+
+
+def losses_in(brokers, fault):
+    results = answers.answers([brokers.timeline(fault.id)])
+    return [result for result in results if isinstance(result, t.OffsetsLost | t.TransactionLost | t.NoLoss)]
+
+
+def test_a_group_loses_its_offsets_with_their_only_disk_but_not_in_a_crash(brokers):
+    consumer = Consumer({"bootstrap.servers": brokers.bootstrap, "group.id": "indexer", "log_level": 0})
+    consumer.commit(offsets=[TopicPartition("orders", 0, 0)], asynchronous=False)
+    consumer.close()
+    crash = brokers.kill("coordinator:indexer")
+    brokers.heal()
+    assert losses_in(brokers, crash) == [t.NoLoss.FINAL]
+
+    fault = brokers.kill("coordinator:indexer", lose_disk=True)
+    brokers.event("commits_lost", since=fault.seq)
+    assert t.OffsetsLost(("indexer",)) in losses_in(brokers, fault)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("has_marker", [False, True])
+def test_a_commit_is_lost_with_its_coordinators_log_unless_its_marker_is_written(brokers, has_marker):
+    producer = Producer({"bootstrap.servers": brokers.bootstrap, "transactional.id": "pay", "log_level": 0})
+    producer.init_transactions(PATIENCE_S)
+    coordinator = brokers.cut("coordinator:pay", "clients").target
+    brokers.heal()
+    elsewhere = next(number for number in range(2) if brokers.leader("orders", number) != coordinator)
+    producer.begin_transaction()
+    producer.produce("orders", b"paid", partition=elsewhere)
+    assert producer.flush(PATIENCE_S) == 0
+    if not has_marker:
+        brokers.cut(1, 2)
+    producer.commit_transaction(PATIENCE_S)
+    if has_marker:
+        producer.begin_transaction()  # the coordinator lets it begin once the markers are written
+        producer.produce("orders", b"open", partition=elsewhere)
+        assert producer.flush(PATIENCE_S) == 0
+
+    fault = brokers.kill(coordinator, power_cut=True)
+    brokers.heal()
+    assert losses_in(brokers, fault) == [t.NoLoss.FINAL if has_marker else t.TransactionLost(1)]
