@@ -125,6 +125,7 @@ def _group_of(
             {
                 "member_id": member_id,
                 "client_id": member.client_id,
+                "host": member.client_host.removeprefix("/"),
                 "partitions": [partition_name(*key) for key in sorted(group.partitions_of(member))],
                 "session": _if_overdue(*group.session_of(member)),
             }
@@ -135,4 +136,6 @@ def _group_of(
             for (topic, partition), committed in shard.offsets.get(group.group_id, {}).items()
             if not service.is_lost(topic, committed)
         },
+        "awaits": group.awaited(),
+        "is_storing": group.is_storing,
     }

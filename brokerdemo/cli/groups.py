@@ -18,6 +18,7 @@ from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.events import partition_name
 from brokerdemo.common.internal_topics import OFFSETS_TOPIC
 from brokerdemo.common.plurals import plural, some
+from brokerdemo.common.samples import GroupSample
 from brokerdemo.common.suggestions import suggest
 from brokerdemo.common.topic_partition import PartitionKey
 from brokerdemo.kafka.api.groups import ListedGroup
@@ -35,8 +36,21 @@ WATCH_EVERY_S = 0.5
 class _Described(NamedTuple):
     group: GroupDescription
     ends: Ends
-    silent: set[str] | None
-    """The ids of the members whose heartbeat is overdue; None if that is not known."""
+    sample: GroupSample | None
+    """What the coordinator knows, and Kafka's API does not tell. None for another cluster."""
+
+    @property
+    def silent(self) -> set[str] | None:
+        """The ids of the members whose heartbeat is overdue; None if that is not known."""
+        return None if self.sample is None else {m["member_id"] for m in self.sample["members"] if m.get("session")}
+
+    @property
+    def awaited(self) -> list[str] | None:
+        """The ids of the members that a rebalance waits for; None if that is not known."""
+        group = self.group
+        if self.sample is not None:
+            return self.sample.get("awaits")
+        return None if group.epoch is None else [m.member_id for m in group.members if m.epoch != group.epoch]
 
 
 def add(app: typer.Typer) -> None:
@@ -97,7 +111,8 @@ def describe(
     """Show a group's offsets, lag and members.
 
     For groups with group.protocol=consumer, also shows the epochs and the partitions that each member has yet to
-    revoke or receive. A member whose heartbeat is overdue is marked as silent, except with --bootstrap.
+    revoke or receive. During a rebalance, the first line says whom it waits for. A member whose heartbeat is overdue
+    is marked as silent. With --bootstrap, neither is known for a classic group, and no member is marked.
     """
     what = f"group {name} cannot be described"
     look_up = partial(_describe, name, is_local=not bootstrap)
@@ -117,17 +132,20 @@ async def _describe(name: str, admin: AdminClient, *, is_local: bool) -> _Descri
     read = {*group.offsets, *(partition for member in group.members for partition in member.partitions)}
     _, known = await admin.cluster()
     ends = await admin.available_offsets(dict.fromkeys(sorted(read & known.keys()), LATEST))
-    silent = await trio.to_thread.run_sync(_silent_members, name) if is_local and group.members else None
-    return _Described(group, ends, silent)
+    sample = await trio.to_thread.run_sync(_sample_of, name) if is_local and group.members else None
+    return _Described(group, ends, sample)
 
 
-def _silent_members(name: str) -> set[str] | None:
-    """Return the ids of a group's members whose heartbeat is overdue. Kafka's API does not tell, but a sample does."""
+def _sample_of(name: str) -> GroupSample | None:
     try:
         group = opt.client().call(verbs.sample())["groups"].get(name)
     except ClusterError:
         return None
-    return None if group is None else {member["member_id"] for member in group["members"] if member.get("session")}
+    if group is not None:  # without the values that change by themselves, because `--watch` compares descriptions
+        group["offsets"] = {}
+        for member in group["members"]:
+            member["session"] = member.get("session") and (0, 0)
+    return group
 
 
 async def _watch(
@@ -165,7 +183,7 @@ async def _watch(
 
 
 def _show(name: str, described: _Described, *, as_json: bool) -> None:
-    group, ends, silent = described
+    group, ends, silent, awaited = described.group, described.ends, described.silent, described.awaited
     for warning in _warnings(described):
         screen.warn(warning)
     if not as_json:
@@ -177,6 +195,7 @@ def _show(name: str, described: _Described, *, as_json: bool) -> None:
         {"member": m.member_id, "client": m.client_id, "host": m.host, "epoch": m.epoch}
         | _moves(m)
         | {"silent": None if silent is None else m.member_id in silent}
+        | {"awaited": None if awaited is None else m.member_id in awaited}
         for m in group.members
     ]
     fields = {"name": name, "state": group.state, "epoch": group.epoch, "members": members}
@@ -213,12 +232,24 @@ def _summary(name: str, described: _Described) -> str:
     idle = sum(1 for member in group.members if not member.partitions)
     epoch = "" if group.epoch is None else f", epoch {group.epoch}"
     without = f", {idle} without partitions" if idle else ""
-    return f"group {name}: {group.state.lower()}{epoch}, {plural(len(group.members), 'member')}{without}{silent}"
+    members = f"{plural(len(group.members), 'member')}{without}{silent}"
+    return f"group {name}: {group.state.lower()}{epoch}, {members}{_waits_for(described)}"
+
+
+def _waits_for(described: _Described) -> str:
+    """Say whom a rebalance waits for."""
+    sample, names = described.sample, _member_names(described.group.members)
+    if sample is not None and sample.get("is_storing"):
+        return (
+            f"; it waits for the followers of its coordinator, broker {sample['coordinator']}, to copy the assignment"
+        )
+    awaited = [names.get(member, "a new member") for member in described.awaited or ()]
+    return f"; it waits for {some(awaited)}" if awaited else ""
 
 
 def _tables(described: _Described) -> list[str]:
     """Format the table of the partitions and, for the consumer protocol, that of the members."""
-    group, ends, silent = described
+    group, ends, silent = described.group, described.ends, described.silent
     names, tables = _member_names(group.members), []
     names |= {member: f"{names[member]} (silent)" for member in names.keys() & (silent or ())}
     columns = ("topic", "partition", "offset", "end", "lag")

@@ -873,7 +873,8 @@ class GroupStoodStill(OfBroker):
     group: str
     protocol: str
     ms: int
-    """How long that lasted. It omits the time before the rebalance, such as a dead member's session timeout."""
+    """How long that lasted, until the members had their partitions. It omits the time before the rebalance, such as a
+    dead member's session timeout."""
 
 
 class ConfigApplied(OfBroker):

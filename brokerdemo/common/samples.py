@@ -39,6 +39,7 @@ class MemberSample(TypedDict):
 
     member_id: str
     client_id: str
+    host: NotRequired[str]
     partitions: list[str]
     """The partitions that it owns. It owns none while it waits for an eager rebalance."""
     session: NotRequired[tuple[int, int] | None]
@@ -77,6 +78,10 @@ class GroupSample(TypedDict):
     members: list[MemberSample]
     offsets: dict[str, int]
     """The committed offsets."""
+    awaits: NotRequired[list[str]]
+    """The ids of the members whose next request a rebalance waits for."""
+    is_storing: NotRequired[bool]
+    """True while members wait for the replication of their assignment."""
 
 
 class Gap(TypedDict):

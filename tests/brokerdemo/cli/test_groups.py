@@ -24,7 +24,7 @@ def reconciling(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_the_table_shows_epochs_and_partitions_to_revoke(capsys: pytest.CaptureFixture[str]) -> None:
     assert app.run(["groups", "describe", "shop"]) == 0
     out, err = capsys.readouterr()
-    assert "group shop: reconciling, epoch 2, 2 members, 1 without partitions" in err
+    assert "group shop: reconciling, epoch 2, 2 members, 1 without partitions; it waits for old /127.0.0.1\n" in err
     lines = out.splitlines()
     assert lines[-3:] == [
         "MEMBER          EPOCH  HAS TO GIVE UP     WAITS FOR",
@@ -57,7 +57,7 @@ def test_a_member_whose_heartbeat_is_overdue_is_marked(monkeypatch, capsys) -> N
     supervisor = SimpleNamespace(call=lambda _request: {"groups": {"shop": {"members": members}}})
     monkeypatch.setattr(groups.opt, "client", lambda: supervisor)
     group = GroupDescription("Stable", "range", [OLD, NEW])
-    described = groups._Described(group, dict.fromkeys(PARTITIONS, 5), groups._silent_members("shop"))
+    described = groups._Described(group, dict.fromkeys(PARTITIONS, 5), groups._sample_of("shop"))
     groups._show("shop", described, as_json=False)
     out, err = capsys.readouterr()
     assert err.endswith(", 1 silent\n")
@@ -71,3 +71,16 @@ def test_an_offset_beyond_the_end_is_a_negative_lag_with_a_warning(monkeypatch, 
     out, err = capsys.readouterr()
     assert out.splitlines()[-1].split() == ["orders", "0", "100", "40", "-60", "-"]
     assert "beyond the end of orders/0" in err
+
+
+@pytest.mark.parametrize(
+    ("known", "whom"),
+    [
+        ({"awaits": ["id-1", "id-9"]}, "old /127.0.0.1, a new member"),
+        ({"awaits": [], "is_storing": True}, "the followers of its coordinator, broker 3, to copy the assignment"),
+    ],
+)
+def test_a_rebalance_says_whom_it_waits_for(known: dict[str, Any], whom: str) -> None:
+    sample = {"coordinator": 3, "members": [], **known}
+    described = groups._Described(GroupDescription("PreparingRebalance", "range", [OLD, NEW]), {}, sample)
+    assert groups._summary("shop", described).endswith(f"; it waits for {whom}")

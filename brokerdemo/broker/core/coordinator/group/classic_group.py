@@ -71,6 +71,7 @@ class ClassicGroup(Group[ClassicMember]):
     is_reopened: bool = False  # see `reopen_rebalance`
     has_record: bool = False  # the group was loaded or converted, so it is stored even in generation 0
     has_new_static_id: bool = False  # a static member will learn its member id when this rebalance completes
+    has_lost_owner: bool = False  # a member with partitions has been removed since the last assignment
 
     @classmethod
     def load(cls, group_id: str, value: GroupValue, now_ms: int) -> ClassicGroup:
@@ -350,7 +351,7 @@ class ClassicGroup(Group[ClassicMember]):
                 self._answer_sync(member, error)
             self.prepare_rebalance(now_ms)
             return
-        self.state = ClassicState.STABLE
+        self.state, self.has_lost_owner = ClassicState.STABLE, False
         for member in self.members.values():
             member.assignment = assignments.get(member.member_id, b"")
             if member.sync is not None:
@@ -424,6 +425,7 @@ class ClassicGroup(Group[ClassicMember]):
     def _remove(self, members: list[ClassicMember], now_ms: int) -> None:
         for member in members:
             self._end_waits(member, ErrorCode.UNKNOWN_MEMBER_ID)
+            self.has_lost_owner |= bool(member.partitions()[0])
             del self.members[member.member_id]
         if self.leader not in self.members:
             self.leader = next(iter(self.members), None)
@@ -473,7 +475,18 @@ class ClassicGroup(Group[ClassicMember]):
         if self.state not in (ClassicState.PREPARING_REBALANCE, ClassicState.COMPLETING_REBALANCE):
             return False
         parts = [member.partitions() for member in self.members.values()]
-        return not {part for given, _ in parts for part in given} <= {part for _, reads in parts for part in reads}
+        given, read = ({part for lists in parts for part in lists[which]} for which in (0, 1))
+        reads_nothing = not read and self.protocol_type == "consumer"
+        return reads_nothing or self.has_lost_owner or not given <= read
+
+    def awaited(self) -> list[str]:
+        if self.state is ClassicState.PREPARING_REBALANCE:
+            return [*(name for name, member in self.members.items() if member.join is None), *self.pending]
+        return [name for name, member in self.members.items() if name == self.leader and member.owes_sync]
+
+    @property
+    def is_storing(self) -> bool:
+        return self.state is ClassicState.COMPLETING_REBALANCE and not (self.is_reopened or self.awaited())
 
     # --- storage and inspection
 

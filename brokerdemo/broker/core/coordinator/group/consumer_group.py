@@ -128,6 +128,7 @@ class ConsumerGroup(ConsumerState):
         self._check_topics(changed=is_new or member.subscription != before.subscription)
         target = self.targets.get(member.member_id, NO_PARTITIONS)
         member = member.reconciled(self.epoch, target, self.owners, reported)
+        self._is_granting |= not member.assigned <= before.assigned
         if member.revoking != before.revoking:
             self._due.pop(member.member_id, None)
         self._put(member)
@@ -273,7 +274,16 @@ class ConsumerGroup(ConsumerState):
 
     @property
     def stands_still(self) -> bool:
-        return any(part not in self.owners for target in self.targets.values() for part in target)
+        return self._is_granting or any(part not in self.owners for target in self.targets.values() for part in target)
+
+    def awaited(self) -> list[str]:
+        behind = [name for name, member in self.members.items() if member.epoch != self.epoch or member.revoking]
+        # Once the others have given up its partitions, a member gets them with its next heartbeat.
+        return behind or [name for name, member in self.members.items() if member.state is not MemberState.STABLE]
+
+    @property
+    def is_storing(self) -> bool:
+        return self._unstored is not None
 
     # --- inspection
 

@@ -90,6 +90,7 @@ class ConsumerState(Group[ConsumerMember]):
     _tested: dict[str, set[str]] = field(default_factory=dict)  # for each regex, the topic names already tested
     _changes: Changes = field(default_factory=list)
     _unstored: list[tuple[Respond, Any, Callable[[ErrorCode], Any]]] | None = None  # responses awaiting a write
+    _is_granting: bool = False  # one of those responses gives a member new partitions
 
     def read(self, records: Iterable[tuple[Key, Any]]) -> Self:
         """Restore the state from the records that the previous coordinator stored."""
@@ -192,7 +193,7 @@ class ConsumerState(Group[ConsumerMember]):
 
         def stored(error: ErrorCode, now_ms: int) -> None:
             if self._unstored is waiting:
-                self._unstored = None
+                self._unstored, self._is_granting = None, False
             for respond, response, rejected in waiting:
                 self.answers.append(Answer(respond, response if error is ErrorCode.NONE else rejected(error)))
 

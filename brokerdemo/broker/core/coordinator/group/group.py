@@ -179,6 +179,15 @@ class Group[Member: AnyMember](ABC):
     def stands_still(self) -> bool:
         """True while some of the group's partitions have no consumer because of an unfinished rebalance."""
 
+    @abstractmethod
+    def awaited(self) -> list[str]:
+        """Return the ids of the members whose next request a rebalance waits for."""
+
+    @property
+    @abstractmethod
+    def is_storing(self) -> bool:
+        """True while members wait for the replication of their assignment."""
+
     # --- inspection
 
     @property

@@ -5,7 +5,12 @@ import struct
 import pytest
 
 from brokerdemo.broker.core.coordinator.group.classic_group import ClassicGroup, ClassicState
-from brokerdemo.kafka.api.group_membership import SyncGroupRequest, SyncGroupRequestAssignment, encode_assignment
+from brokerdemo.kafka.api.group_membership import (
+    MemberIdentity,
+    SyncGroupRequest,
+    SyncGroupRequestAssignment,
+    encode_assignment,
+)
 from brokerdemo.kafka.errors import ErrorCode
 
 from .classic_members import REBALANCE_MS, SESSION_MS, Members
@@ -196,12 +201,31 @@ def test_when_partitions_have_no_consumer(reads_on: bool) -> None:
     members.group.members[a].assignment = encode_assignment({"t": [0]})
     members.join("b")
     assert not members.group.stands_still, "the first member has not heard of it"
+    assert members.group.awaited() == [a]
     owned = b"\0\0\0\1" + b"\0\1t" + b"\0\0\0\1\0\0\0\0" if reads_on else b"\0\0\0\0"
     members.join("a", a, protocols={"range": b"\0\1" + b"\0\0\0\0" + b"\xff\xff\xff\xff" + owned})
     assert members.group.state is ClassicState.COMPLETING_REBALANCE
     assert members.group.stands_still is not reads_on
     members.sync("a")
     assert not members.group.stands_still
+
+
+def test_the_first_member_stands_still_until_it_has_its_assignment() -> None:
+    members = Members()
+    members.join("a")
+    group = members.group
+    assert (group.stands_still, group.awaited(), group.is_storing) == (True, [group.leader], False)
+    group.members[group.leader].owes_sync = False  # its SyncGroup has arrived
+    assert (group.stands_still, group.awaited(), group.is_storing) == (True, [], True)
+
+
+def test_the_partitions_of_a_removed_member_stand_still() -> None:
+    members = Members()
+    ids = members.stable("a", "b")
+    for number, member in enumerate(members.group.members.values()):
+        member.assignment = encode_assignment({"t": [number]})
+    members.group.leave(MemberIdentity(member_id=ids["b"]), 0)
+    assert members.group.stands_still
 
 
 # --- static members

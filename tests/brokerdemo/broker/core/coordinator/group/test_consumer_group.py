@@ -20,15 +20,25 @@ def test_a_partition_goes_to_its_next_owner_when_the_former_one_has_given_it_up(
     assert (a.epoch, a.numbers) == (1, [0, 1, 2, 3])
     b.beat()
     assert (b.epoch, b.numbers) == (2, []), "the others still read everything"
+    assert coordinator.group.awaited() == ["a"]
     a.beat()
     assert (a.epoch, len(a.numbers)) == (1, 2), "it has to say first that it gave two up"
     b.beat()
     assert b.numbers == []
     a.beat()
-    assert a.epoch == 2
+    assert (a.epoch, coordinator.group.awaited()) == (2, ["b"])
     b.beat()
     assert sorted(a.numbers + b.numbers) == [0, 1, 2, 3]
     assert coordinator.group.state_name == "Stable"
+
+
+def test_a_group_stands_still_until_its_assignment_is_stored() -> None:
+    coordinator = Coordinator(orders=2)
+    joining = {"subscribed_topic_names": ["orders"], "topic_partitions": [], "rebalance_timeout_ms": REBALANCE_MS}
+    coordinator.heartbeat("a", ConsumerGroupHeartbeatRequest(group_id=GROUP, member_id="a", member_epoch=0, **joining))
+    assert (coordinator.group.stands_still, coordinator.group.is_storing) == (True, True)
+    coordinator.commit()
+    assert (coordinator.group.stands_still, coordinator.group.is_storing) == (False, False)
 
 
 def test_a_member_that_leaves_makes_room_at_once() -> None:
