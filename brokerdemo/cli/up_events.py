@@ -29,6 +29,7 @@ _HIDDEN = {
     "leader_started",
     "follower_started",
     "isr_changed",
+    "isr_applied",
     "process_started",
     "config_written",
     "assignment_planned",

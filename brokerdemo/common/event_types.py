@@ -785,6 +785,7 @@ class LeaderStarted(InLeaderEpoch, Inferable):
     high_watermark: NotRequired[int]
     transactions: NotRequired[list[tuple[int, int]]]
     """The first and the last offset of each transaction that is open in its log."""
+    state_version: NotRequired[int]
 
 
 class FollowerStarted(InLeaderEpoch):
@@ -854,6 +855,16 @@ class IsrChanged(OfPartition):
     size_bytes: NotRequired[int]
     write_ms: NotRequired[float]
     """If the leader wrote the change: the size of its log, and the time since it decided on the change."""
+    state_version: NotRequired[int]
+    """The data version of the partition's state znode with this ISR."""
+
+
+class IsrApplied(InLeaderEpoch):
+    """A leader has read that followers have left the ISR, so writes no longer wait for them."""
+
+    event: Literal["isr_applied"]
+    isr: list[int]
+    state_version: int
 
 
 class GroupResumed(OfBroker):
@@ -1236,6 +1247,7 @@ BrokerEvent = (
     | LeaderStarted
     | FollowerStarted
     | IsrChanged
+    | IsrApplied
     | LogTruncated
     | LogDiscarded
     | LogDamaged
@@ -1317,6 +1329,7 @@ EventName = Literal[
     "follower_started",
     "group_resumed",
     "group_stood_still",
+    "isr_applied",
     "isr_changed",
     "leader_started",
     "load_limited",

@@ -205,6 +205,7 @@ def _in_order(events: Iterable[BaseEvent], t0_ns: int, faults: Sequence[Fault]) 
     # The delay is shown once the failover is over and checked, or with the moves. Without moves, it keeps its time.
     delay_ns = min(max(serving_ns, min(checks_ns, default=0)), min(moves_ns, default=0))
     acted, followed_ns = _first_acted_ns(known), _first_followed_ns(known)
+    plans_ns = [event["t_ns"] for event in known if is_a(event, ev.AssignmentPlanned)]
     deleted_ns = dict(_late_deletions(faults))
 
     def happened_ns(event: BaseEvent) -> int:
@@ -220,7 +221,9 @@ def _in_order(events: Iterable[BaseEvent], t0_ns: int, faults: Sequence[Fault]) 
         if is_a(event, ev.AssignmentWritten):
             changes = event.get("changes", ())
             written = ((topic, number, epoch) for topic, number, _, epoch in changes)
-            return min([followed_ns[t_ns], *(acted[key] for key in written if key in acted)])
+            # A write that only removes a follower keeps the leader epoch, in which brokers have acted before its plan.
+            planned_ns = max((each for each in plans_ns if each <= t_ns), default=0)
+            return min([followed_ns[t_ns], *(acted[key] for key in written if acted.get(key, -1) >= planned_ns)])
         return t_ns
 
     # At equal times, a write comes before its effects.

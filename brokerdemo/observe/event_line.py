@@ -42,6 +42,7 @@ _TEMPLATES = {
     ev.ControllerResigned: "broker {broker} resigns as controller of epoch {controller_epoch}: {reason}",
     ev.LeaderStarted: "broker {broker} leads {topic}/{partition} at leader epoch {leader_epoch}",
     ev.FollowerStarted: "broker {broker} follows {topic}/{partition} at leader epoch {leader_epoch}",
+    ev.IsrApplied: "broker {broker} waits only for the new ISR of {topic}/{partition}",
     ev.LogDiscarded: "broker {broker} copies {topic}/{partition} again: {reason}",
     ev.LogDamaged: "broker {broker} finds its log of {topic}/{partition} damaged",
     ev.LogRepaired: "broker {broker} has repaired its log of {topic}/{partition}",

@@ -136,11 +136,15 @@ class Leadership(NamedTuple):
 
 
 class IsrStamp(NamedTuple):
-    """Orders the reports of a partition's ISR. In each leader epoch the controller writes first, then the leader."""
+    """Orders the reports of a partition's ISR: by the state znode's version if both have one, and else as tuples.
+
+    In the recordings of earlier releases, the controller writes first in each leader epoch, and then the leader.
+    """
 
     leader_epoch: int = UNKNOWN_EPOCH
     is_after_controller: bool = False
     t_ns: int = 0
+    version: int | None = None
 
 
 def lagging_among(replicas: Sequence[int], isr: Sequence[int], adding: Sequence[int]) -> tuple[int, ...]:
@@ -169,6 +173,8 @@ class Partition(NamedTuple):
     is_assigned: bool = False
     """False while `replicas` is only inferred from `started`."""
     isr_stamp: IsrStamp = IsrStamp()
+    still_awaited: tuple[int, ...] = ()
+    """The followers that the controller has removed from the ISR, until the leader has read that."""
     written_ns: int = 0
     """The time of the latest evidence of a write to its znodes. A read that began earlier may be outdated."""
     last_leader: LastLeader | None = None
