@@ -211,6 +211,15 @@ BREAKAGES = {
     "appends-after-naming-successor": Breakage(
         "brokerdemo.broker.core.replication.partition", {"is not None or is_reporting or": "is not None or"}
     ),
+    "readmits-on-an-old-fetch": Breakage(
+        "brokerdemo.broker.core.replication.partition", {"remote.state_version >= self.version": "True"}
+    ),
+    "keeps-fetching-while-stopping": Breakage(
+        "brokerdemo.broker.replication.replica_manager", {"if self.stopping:  # another": "if False:  # another"}
+    ),
+    "raises-epoch-for-lost-follower": Breakage(
+        "brokerdemo.broker.core.controller.elections", {"if not ends_move:": "if False:"}
+    ),
     "fails-heartbeats-while-loading": Breakage(
         "brokerdemo.broker.serving.request_handlers.group_membership",
         {"ErrorCode.NONE if is_loading else error": "error"},

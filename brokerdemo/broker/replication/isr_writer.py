@@ -154,6 +154,7 @@ class IsrWriter:
                     "isr": list(state.isr),
                     "leader": state.leader,
                     "leader_epoch": state.leader_epoch,
+                    "state_version": write.change.version + 1,
                     "high_watermark": replica.partition.high_watermark,
                     "log_end_offset": replica.log.log_end_offset,
                     "size_bytes": replica.log.size_bytes,

@@ -75,6 +75,7 @@ def question(replica: Replica, throttled_max_bytes: int) -> FetchPartition:
         partition_max_bytes=PARTITION_BYTES_MAX * (1 if is_in_sync else CATCH_UP_FACTOR),
         topic_version=replica.partition.topic_version,
         throttled_max_bytes=throttled_max_bytes,
+        state_version=replica.partition.version,
     )
 
 

@@ -16,14 +16,7 @@ import trio
 from brokerdemo.broker import znodes
 from brokerdemo.broker.config.live_settings import LiveSettings
 from brokerdemo.broker.core.replication.fetch_session import FetchSession
-from brokerdemo.broker.core.replication.partition import (
-    UNKNOWN,
-    Acknowledge,
-    IsrChange,
-    Partition,
-    ReplicationSettings,
-    Role,
-)
+from brokerdemo.broker.core.replication.partition import Acknowledge, IsrChange, Partition, ReplicationSettings, Role
 from brokerdemo.broker.core.replication.throttle import Limits, RateLimiter
 from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.metadata.metadata_cache import MetadataCache, topic_id_bytes
@@ -172,9 +165,12 @@ class ReplicaManager:
             replica = self._open(topic, topic_id, number)
             if replica is None:
                 return
-        if replica.partition.apply_state(state, version, assignment, self.broker_epoch, monotonic_ms()):
+        partition, awaited = replica.partition, replica.partition.maximal_isr
+        if partition.apply_state(state, version, assignment, self.broker_epoch, monotonic_ms()):
             self._apply_role(replica)
-        self._report_topic_version(replica)
+        elif partition.role is Role.LEADER and not set(awaited).issubset(partition.maximal_isr):
+            self._report_smaller_isr(replica)
+        self._report_versions(replica)
         # A follower may have fetched before this broker knew about the replica.
         self._mark(replica)
         self._handovers.note(replica)
@@ -187,12 +183,31 @@ class ReplicaManager:
         for number in cached.partitions:
             if (replica := self.replicas.get((topic, number))) is not None:
                 replica.partition.topic_version = cached.version
-                self._report_topic_version(replica)
+                self._report_versions(replica)
 
-    def _report_topic_version(self, replica: Replica) -> None:
-        """Tell the leader which assignment a follower has read, if that follower has yet to join the ISR."""
-        if self.broker_id not in replica.partition.isr:
-            self._fetch_again(replica)
+    def _report_smaller_isr(self, replica: Replica) -> None:
+        self.channel.emit(
+            {
+                "event": "isr_applied",
+                "broker": self.channel.broker_id,
+                "topic": replica.topic,
+                "partition": replica.number,
+                "leader_epoch": replica.partition.leader_epoch,
+                "state_version": replica.partition.version,
+                "isr": list(replica.partition.isr),
+            }
+        )
+
+    def _report_versions(self, replica: Replica) -> None:
+        """Tell the leader which assignment and state a follower has read, if it has yet to join the ISR."""
+        partition = replica.partition
+        if self.broker_id in partition.isr or (fetcher := self._fetchers.get(partition.leader)) is None:
+            return
+        if self.stopping:  # another fetch would make the leader add it back
+            fetcher.remove(replica)
+            partition.fail_unacknowledged()
+        else:
+            fetcher.list_again(replica)
 
     def _fetch_again(self, replica: Replica) -> None:
         if (fetcher := self._fetchers.get(replica.partition.leader)) is not None:
@@ -284,6 +299,7 @@ class ReplicaManager:
                 "log_end_offset": log.log_end_offset,
                 "high_watermark": partition.high_watermark,
                 "isr": list(partition.isr),
+                "state_version": partition.version,
             }
             if writers := [producer for producer in log.producers.with_open_transaction().values() if producer.batches]:
                 started["transactions"] = [
@@ -426,11 +442,9 @@ class ReplicaManager:
         replica.partition.fail_unacknowledged()
         self._acknowledge_and_notify(replica)
 
-    def follower_fetched(
-        self, replica: Replica, follower: int, broker_epoch: int, offset: int, topic_version: int = UNKNOWN
-    ) -> None:
-        """Record that a follower in the current leader epoch has all records before `offset`."""
-        replica.partition.follower_fetched(follower, broker_epoch, offset, monotonic_ms(), topic_version)
+    def follower_fetched(self, replica: Replica, follower: int, broker_epoch: int, offset: int, *versions: int) -> None:
+        """Record that a follower has all records before `offset`, and which versions of the znodes it has read."""
+        replica.partition.follower_fetched(follower, broker_epoch, offset, monotonic_ms(), *versions)
         self._acknowledge_and_notify(replica)
 
     def limits_of(self, replica: Replica, follower: int) -> Limits:

@@ -44,6 +44,7 @@ class FetchPartition:
     topic_version: Int32 = tagged(10_000, 12, -1)  # not in Kafka: the version of the topic's znode at a follower
     # Not in Kafka: a follower's limit on the bytes of all throttled partitions in the response, or -1.
     throttled_max_bytes: Int32 = tagged(10_001, 12, -1)
+    state_version: Int32 = tagged(10_002, 12, -1)  # not in Kafka: the version of the state znode at a follower
 
 
 @message

@@ -32,6 +32,7 @@ from brokerdemo.observe.model.reports import outages_json, report_of, stop_repor
 from brokerdemo.observe.model.state import State
 from brokerdemo.observe.model.stop import Stop
 from brokerdemo.observe.model.updates.dispatch import apply_event
+from brokerdemo.observe.model.updates.partition_values import IsrEvent
 from brokerdemo.observe.model.updates.transition import undo
 from brokerdemo.observe.model.users import IncidentFacts
 lazy from brokerdemo.faults.kinds import is_znode_deletion
@@ -42,8 +43,8 @@ HISTORY_MAX: Final = 40_000
 FENCINGS_MAX: Final = 1_000
 TOUCHED_MAX: Final = 10
 """Lost records or a sample mark the reports of only this many of an incident's latest faults as changed."""
-PARTITION_EVENTS: Final = frozenset({"leader_started", "follower_started", "isr_changed", "partition_offline"})
-"""The events that change one partition and nothing else. A failover has about three for each affected partition."""
+PARTITION_EVENTS: Final = ev.names_of(ev.LeaderStarted | ev.FollowerStarted | IsrEvent)
+"""The events that change one partition and nothing else. A failover has up to three for each affected partition."""
 
 
 @dataclass(slots=True)

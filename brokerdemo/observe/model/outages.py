@@ -102,8 +102,10 @@ def cause_of(state: State, key: TopicPartition, partition: Partition) -> Cause |
     if silent := [broker for broker in partition.isr if not can_copy(state, partition, broker)]:
         return Cause.FOLLOWER_CUT if any(state.broker(b).is_running for b in silent) else Cause.FOLLOWER_SILENT
     if leader.process is Process.REMOTE:
-        return None  # a broker of another host does not report when it has taken over
-    return None if partition.is_served else Cause.TAKING_OVER
+        return None  # a broker of another host does not report when it has taken over, or has read a smaller ISR
+    if not partition.is_served:
+        return Cause.TAKING_OVER
+    return None if all(can_copy(state, partition, b) for b in partition.still_awaited) else Cause.FOLLOWER_SILENT
 
 
 def can_copy(state: State, partition: Partition, broker: int) -> bool:
@@ -139,7 +141,7 @@ def _case_of(key: TopicPartition, partition: Partition) -> Hashable:
     epoch = partition.leader_epoch
     started = [broker for broker, in_epoch in partition.started.items() if in_epoch >= epoch]
     assignment = partition.replicas, partition.adding, partition.removing, partition.original
-    return key.topic, assignment, partition.leader, partition.isr, *started
+    return key.topic, assignment, partition.leader, partition.isr, partition.still_awaited, *started
 
 
 @dataclass(slots=True)

@@ -14,12 +14,15 @@ class ZnodeInvariants(Observer):
 
     * A state belongs to the topic under which it is stored, and its ISR has only replicas.
     * The leader epoch never decreases, and a leader is replaced only by the current controller, in a new epoch.
+    * A leader that stays keeps its epoch, unless a move takes an old replica out of the ISR.
+    * A follower that has left the ISR while it was dead or stopping never rejoins in that registration.
     * A broker that is being drained receives no replica.
     * A broker that holds version N of a znode holds the value of version N.
     * Neither the controller's partition states nor a broker's list of brokers go back to an older version.
     """
 
     def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
         self._stored = cluster.stored
         self._stored.listeners.append(self._check_txn)
         self._controller_versions: dict[tuple[BrokerProcess, Key], int] = {}
@@ -27,6 +30,8 @@ class ZnodeInvariants(Observer):
         self._checked_partitions: dict[tuple[BrokerProcess, str], object] = {}
         self._checked_states: dict[tuple[BrokerProcess, str], object] = {}
         self._broker_epochs: dict[BrokerProcess, dict[int, int]] = {}
+        self._dismissed: set[tuple[Key, int]] = set()
+        """The partition and the broker epoch of each follower that may not rejoin."""
         self._departed: set[tuple[BrokerProcess, int]] = set()
 
     def _check_txn(self, before: dict[Key, StoredPartition]) -> None:
@@ -45,6 +50,25 @@ class ZnodeInvariants(Observer):
                 kernel.fail(f"the ISR {new.state.isr} of {new} has a broker that is not a replica")
             if old is not None and old.state is not None:
                 self._check_leader_change(new, old.state, new.state)
+                self._check_followers(new, old.state, new.state)
+
+    def _check_followers(self, partition: StoredPartition, old: PartitionState, new: PartitionState) -> None:
+        if new.leader == znodes.NO_LEADER or old.broker_epochs.get(old.leader) != new.broker_epochs[new.leader]:
+            return
+        removed = set(old.isr) - set(new.isr)
+        if new.leader_epoch != old.leader_epoch and removed.isdisjoint(partition.assignment.removing):
+            kernel.fail(f"the leader epoch of {partition} rose, although broker {new.leader} still leads it")
+        for broker in set(new.isr) - set(old.isr):
+            if (partition.key, new.broker_epochs[broker]) in self._dismissed:
+                kernel.fail(f"broker {broker} rejoined the ISR of {partition} with a fetch from before its removal")
+        for broker in removed:
+            if self._cannot_read_removal(old.broker_epochs[broker]):
+                self._dismissed.add((partition.key, old.broker_epochs[broker]))
+
+    def _cannot_read_removal(self, broker_epoch: int) -> bool:
+        """Return True if a registration is dead, or will stop fetching when it reads that it has left an ISR."""
+        process = self._cluster.session_owners[self._stored.sessions[broker_epoch]]
+        return not process.is_alive or process.broker.replicas.stopping
 
     def _check_leader_change(self, partition: StoredPartition, old: PartitionState, new: PartitionState) -> None:
         if (old.leader, old.leader_epoch) == (new.leader, new.leader_epoch):

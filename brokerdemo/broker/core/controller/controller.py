@@ -308,7 +308,8 @@ class Controller:
             if (decision := decided[case]) is not None:
                 new, value, is_unclean = decision
                 write = Set(znodes.state_path(name, partition), value, version)
-                yield self._state_step(TopicPartition(name, partition), (write,), state, new, is_unclean=is_unclean)
+                where = TopicPartition(name, partition)
+                yield self._state_step(where, (write,), state, new, version + 1, is_unclean=is_unclean)
 
     def _may_return(
         self, view: ControllerView, assignment: ReplicaAssignment, state: PartitionState, now_ms: int
@@ -333,11 +334,12 @@ class Controller:
         operations: tuple[Operation, ...],
         old: PartitionState | None,
         new: PartitionState,
+        new_version: int = 0,
         *,
         is_unclean: bool = False,
     ) -> Step:
         (topic, partition), epoch = where, self.controller_epoch
-        if old is not None and old.leader_epoch == new.leader_epoch and old.elr == new.elr:
+        if old is not None and (old.leader_epoch, old.isr, old.elr) == (new.leader_epoch, new.isr, new.elr):
             return Step(operations, handover=where)
         facts: list[Fact] = []
         if new.leader == NO_LEADER:
@@ -362,6 +364,7 @@ class Controller:
                     "controller_epoch": epoch,
                     "isr": list(new.isr),
                     "leader": new.leader,
+                    "state_version": new_version,
                 }
             )
         if is_unclean and old is not None:

@@ -16,7 +16,8 @@ Invariants:
 
 * Except after an unclean election, the leader is live and has every acknowledged record that any in-sync replica has.
 * An election that may lose committed records stores its leader epoch as `loss_epoch`.
-* Every change of the leader or the ISR increments the leader epoch by exactly one.
+* The leader epoch rises by exactly one with each election, and when a move takes an old replica out of the ISR. A
+  partition that only loses a follower keeps it (KAFKA-15021), so its clients and its other followers notice nothing.
 * The ISR is never empty. The controller only removes members; the leader adds them once they have caught up.
 * A member whose broker epoch has changed since it joined the ISR is removed, because it may have lost records.
 * A broker that is shutting down leads no partition that another in-sync replica could lead.
@@ -142,6 +143,9 @@ def next_state(
             return changed(successors[0], isr)
         with_leader = tuple(b for b in assignment.replicas if b in isr or b == state.leader)
         new = state if set(with_leader) == set(state.isr) else changed(state.leader, with_leader)
+        ends_move = not set(in_sync).issubset(with_leader)
+        if not ends_move:
+            new = replace(new, leader_epoch=state.leader_epoch)
         new = _with_current_reports(replace(new, handover=Handover(successors) if successors else None), assignment)
         return None if new == state else new
 

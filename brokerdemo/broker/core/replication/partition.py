@@ -19,6 +19,9 @@ The safety of acknowledged records depends on these invariants:
 * An ISR write is conditional on the assignment that the leader has read, and never adds a replica that is being
   removed. A follower joins only after it has read that assignment too, because an older one may yet make it delete
   its log. No ISR therefore includes a broker that has deleted its log.
+* A follower joins only with a fetch that it sent after reading the current version of the state znode. The controller
+  removes followers within a leader epoch, so the epoch does not reveal a fetch from before that. A dead broker never
+  reads its removal, a stopping one then fetches no more, and a restarted one has another broker epoch (KIP-903).
 * While `flush.messages` requires a sync, only the synced part of the leader's log counts. Followers pause fetching
   until they have synced, so the same holds for their logs.
 * A successor is reported as ready only if it has every *unreplicated* record: one that was written without acks=all.
@@ -102,6 +105,7 @@ class Remote:
     caught_up_ms: int  # when it last held every record that the leader had
     broker_epoch: int = UNKNOWN
     topic_version: int = UNKNOWN  # of the topic's znode, as the follower had read it
+    state_version: int = UNKNOWN  # the same for the state znode; earlier releases do not send it
     log_end_offset: int = UNKNOWN
     fetched_ms: int = UNKNOWN
     leader_end_offset: int = UNKNOWN  # the leader's log end offset at the last fetch
@@ -317,7 +321,13 @@ class Partition:
         self._advance_high_watermark()
 
     def follower_fetched(
-        self, replica: int, broker_epoch: int, offset: int, now_ms: int, topic_version: int = UNKNOWN
+        self,
+        replica: int,
+        broker_epoch: int,
+        offset: int,
+        now_ms: int,
+        topic_version: int = UNKNOWN,
+        state_version: int = UNKNOWN,
     ) -> None:
         """Record that a follower has all records before `offset`. The caller must have checked `leader_error`."""
         remote = self._remotes.get(replica)
@@ -328,7 +338,8 @@ class Partition:
         elif remote.leader_end_offset != UNKNOWN and offset >= remote.leader_end_offset:
             # It has reached the log end as of its previous fetch. Under steady load it never reaches the current end.
             remote.caught_up_ms = max(remote.caught_up_ms, remote.fetched_ms)
-        remote.broker_epoch, remote.topic_version, remote.log_end_offset = broker_epoch, topic_version, offset
+        remote.broker_epoch, remote.log_end_offset = broker_epoch, offset
+        remote.topic_version, remote.state_version = topic_version, state_version
         remote.fetched_ms, remote.leader_end_offset = now_ms, self.log_end_offset
         self._advance_high_watermark()
 
@@ -587,13 +598,14 @@ class Partition:
     def _may_join(self, replica: int, remote: Remote) -> bool:
         """Return True if a follower may join the ISR.
 
-        It must have read the current assignment and not be leaving it, must have the current broker epoch, and must
-        have reached both the high watermark and the start offset of the leader epoch. If its log is damaged, those of
-        all members must be too.
+        It must have read the current state and assignment and not be leaving it, must have the current broker epoch,
+        and must have reached both the high watermark and the start offset of the leader epoch. If its log is damaged,
+        those of all members must be too.
         """
         assert self.state is not None
         return (
             remote.topic_version >= self.topic_version
+            and (remote.state_version >= self.version or remote.state_version == UNKNOWN)
             and replica not in self.assignment.removing
             and not (replica in self.state.damaged and self.state.has_whole_member)
             and remote.log_end_offset >= max(self.high_watermark, self.epoch_start_offset)

@@ -268,7 +268,8 @@ class _Fetch:
                 replica.follower_starts[follower] = asked.log_start_offset
                 metadata.notify()
             if self._is_prefix(replica, asked):
-                manager.follower_fetched(replica, follower, self._broker_epoch, asked.fetch_offset, asked.topic_version)
+                versions = asked.topic_version, asked.state_version
+                manager.follower_fetched(replica, follower, self._broker_epoch, asked.fetch_offset, *versions)
                 prefixes.append((replica, asked))
         for replica, asked in prefixes:  # only now, because an acknowledgement may append to any log
             if asked.fetch_offset != replica.log.log_end_offset or self._has_new_offsets(replica, asked):

@@ -4,8 +4,12 @@ The controller and each replica report the same election, and their events arriv
 what it already knows if that is later: a leader by its leader epoch, and an ISR by its `IsrStamp`.
 """
 
+from typing import cast
+
 from brokerdemo.common import event_types as ev
 from brokerdemo.observe.model.entities import NO_LEADER, UNKNOWN_EPOCH, IsrStamp, Partition
+
+IsrEvent = ev.IsrChanged | ev.IsrApplied | ev.PartitionOffline
 
 
 def with_leader(known: Partition, leader: int, leader_epoch: int, t_ns: int) -> Partition:
@@ -17,6 +21,7 @@ def with_leader(known: Partition, leader: int, leader_epoch: int, t_ns: int) -> 
         leader_epoch=leader_epoch,
         isr=known.isr or known.replicas,  # no event reports the first ISR
         waiting_for=known.isr if leader == NO_LEADER else (),
+        still_awaited=(),
         written_ns=max(known.written_ns, t_ns),
     )
 
@@ -32,33 +37,53 @@ def with_started_replica(known: Partition, event: ev.LeaderStarted | ev.Follower
     leader = broker if event["event"] == "leader_started" else event.get("leader")
     if leader is not None:
         known = with_leader(known, leader, epoch, event["t_ns"])
+    if event["event"] == "leader_started" and "state_version" in event:
+        known = _with_isr(known, event) or known
     # This ISR counts only until the controller or the leader reports one in this epoch: its stamp is lower than theirs.
-    if "isr" in event and epoch > known.isr_stamp.leader_epoch:
+    elif "isr" in event and epoch > known.isr_stamp.leader_epoch:
         known = known._replace(isr=tuple(event["isr"]), isr_stamp=IsrStamp(epoch))
     if not known.is_assigned:  # as after `up --data`, when no assignment is written
         known = _with_replicas(known, tuple(dict.fromkeys((*known.replicas, *event.get("isr", ()), broker))))
     return known._replace(started={**known.started, broker: epoch})
 
 
-def with_written_isr(known: Partition, event: ev.IsrChanged | ev.PartitionOffline) -> Partition:
-    """Return the partition after the controller or its leader has written an ISR, unless a later ISR is known.
-
-    Example: the controller removes broker 3 in epoch 4, and the leader adds it again in the same epoch. If the
-    controller's event arrives last, broker 3 stays in the ISR.
-    """
+def with_written_isr(known: Partition, event: IsrEvent) -> Partition:
+    """Return the partition after the controller or its leader has reported an ISR, unless a later ISR is known."""
     epoch, t_ns = event.get("leader_epoch", known.leader_epoch), event["t_ns"]
-    is_by_leader = "controller_epoch" not in event
-    stamp = IsrStamp(epoch, is_by_leader, t_ns)
-    if stamp < known.isr_stamp:
+    if (updated := _with_isr(known, event)) is None:
         return known
-    isr = tuple(event.get("isr", known.isr))
-    known = known._replace(isr=isr, isr_stamp=stamp, written_ns=max(known.written_ns, t_ns))
+    known = updated
+    if event["event"] == "isr_applied":
+        return known
     if event["event"] == "isr_changed":
         # The `isr_changed` of an external cluster names no leader.
         return with_leader(known, event["leader"], epoch, t_ns) if "leader" in event else known
     if epoch < known.leader_epoch:
         return known  # a leader has been elected since it went offline
-    return known._replace(leader=NO_LEADER, leader_epoch=epoch, waiting_for=tuple(event.get("waiting_for", isr)))
+    return known._replace(leader=NO_LEADER, leader_epoch=epoch, waiting_for=tuple(event.get("waiting_for", known.isr)))
+
+
+def _with_isr(known: Partition, event: IsrEvent | ev.LeaderStarted) -> Partition | None:
+    """Return the partition with the ISR of an event, or None if a later ISR is known.
+
+    Example: the controller removes broker 3 in epoch 4, and the leader adds it again in the same epoch. If the
+    controller's event arrives last, broker 3 stays in the ISR.
+    """
+    epoch, t_ns, old = event.get("leader_epoch", known.leader_epoch), event["t_ns"], known.isr_stamp
+    version, is_by_leader = cast("int | None", event.get("state_version")), "controller_epoch" not in event
+    stamp = IsrStamp(epoch, is_by_leader or version is not None, t_ns, version)
+    if version is None or old.version is None:
+        is_outdated = stamp[:-1] < old[:-1]
+    else:  # a leader reads a version after the controller has written it
+        is_outdated = (epoch, version, is_by_leader) <= (old.leader_epoch, old.version, False)
+    if is_outdated:
+        return None
+    isr, awaited = tuple(event.get("isr", known.isr)), known.still_awaited
+    if is_by_leader or version is None or epoch != known.leader_epoch:
+        awaited = ()
+    else:
+        awaited += tuple(broker for broker in known.isr if broker not in isr)
+    return known._replace(isr=isr, isr_stamp=stamp, still_awaited=awaited, written_ns=max(known.written_ns, t_ns))
 
 
 def with_assignment(known: Partition, replicas: tuple[int, ...], t_ns: int) -> Partition:

@@ -7,6 +7,7 @@ from brokerdemo.common.durations import NS_PER_MS
 from brokerdemo.common.topic_partition import TopicPartition
 from brokerdemo.observe.model.entities import UNKNOWN_EPOCH, Partition, ScheduledMoves
 from brokerdemo.observe.model.updates.partition_values import (
+    IsrEvent,
     with_assignment,
     with_finished_move,
     with_leader,
@@ -18,8 +19,7 @@ from brokerdemo.observe.model.updates.transition import Transition
 PartitionEvent = (
     ev.LeaderStarted
     | ev.FollowerStarted
-    | ev.IsrChanged
-    | ev.PartitionOffline
+    | IsrEvent
     | ev.AssignmentWritten
     | ev.ReplicaMovesScheduled
     | ev.AssignmentPlanned
@@ -34,7 +34,7 @@ def apply(step: Transition, event: PartitionEvent) -> None:
     match event["event"]:
         case "leader_started" | "follower_started":
             _update(step, event, with_started_replica)
-        case "isr_changed" | "partition_offline":
+        case "isr_changed" | "isr_applied" | "partition_offline":
             _update(step, event, with_written_isr)
         case "assignment_written":
             _on_assignment_written(step, event)
@@ -62,7 +62,7 @@ def _on_topic_deleted(step: Transition, topic: str, t_ns: int) -> None:
     step.state.deleted_topics.add(topic, t_ns, last_epoch)
 
 
-def _update[E: (ev.LeaderStarted | ev.FollowerStarted, ev.IsrChanged | ev.PartitionOffline)](
+def _update[E: (ev.LeaderStarted | ev.FollowerStarted, IsrEvent)](
     step: Transition, event: E, updated: Callable[[Partition, E], Partition]
 ) -> None:
     """Update the partition of an event, unless the event is a late one about a topic that has been deleted."""

@@ -74,6 +74,33 @@ def test_a_new_leader_is_not_shown_with_the_previous_isr_if_a_replica_reports_be
     assert (partition.leader, partition.isr) == (2, (2, 3))
 
 
+def test_the_reports_of_one_leader_epoch_are_ordered_by_the_version_of_the_state() -> None:
+    """The controller removes broker 3, the leader adds it again, and the controller removes broker 2."""
+    where = {"topic": "t", "partition": 0, "leader_epoch": 0, "leader": 1}
+    reports = [
+        ("isr_changed", 4, {"isr": [1, 2], "state_version": 1, "controller_epoch": 1}),
+        ("isr_changed", 1, {"isr": [1, 2, 3], "state_version": 2}),
+        ("isr_changed", 4, {"isr": [1, 3], "state_version": 3, "controller_epoch": 1}),
+        ("isr_applied", 1, {"isr": [1, 3], "state_version": 3}),
+    ]
+    for order in permutations(reports):
+        log = Log()
+        for ms, (name, source, fields) in enumerate(order, 10):
+            log.add(ms, name, source, **where, **fields)
+        partition = log.model.state.partitions[T0]
+        assert (partition.isr, partition.still_awaited) == ((1, 3), ()), order
+
+
+def test_writes_wait_for_a_dead_follower_until_the_leader_has_read_its_removal() -> None:
+    log = Log()
+    log.inject(0, "kill", 3)
+    removal = {"topic": "t", "partition": 0, "leader_epoch": 0, "isr": [1, 2], "state_version": 1}
+    log.add(10, "isr_changed", 4, leader=1, controller_epoch=1, **removal)
+    assert T0 in log.model.outages.causes()
+    log.add(20, "isr_applied", 1, broker=1, **removal)
+    assert T0 not in log.model.outages.causes()
+
+
 def test_a_followers_late_report_does_not_undo_the_leaders_change_of_the_isr() -> None:
     log = Log()
     log.set_isr(10, [1, 2])

@@ -36,6 +36,9 @@ class Histories(RuleBasedStateMachine):
         self.last: dict[int, PartitionState] = {}
         self.rest()
 
+    def is_gone(self, state: PartitionState, broker: int) -> bool:
+        return broker not in self.tree.workers or self.tree.workers[broker].epoch != state.broker_epochs[broker]
+
     def played(self, multi: Multi) -> None:
         """Write one multi, and check that every state transition in it is legal."""
         before = self.tree.states("t")
@@ -46,7 +49,10 @@ class Histories(RuleBasedStateMachine):
                 old = before[partition]
                 if replace(state, handover=old.handover, checked=old.checked) == old:
                     continue
-                assert state.leader_epoch == old.leader_epoch + 1, "each other transition increments the leader epoch"
+                keeps_leader = state.leader == old.leader != -1 and not self.is_gone(old, old.leader)
+                has_only_lost = all(self.is_gone(old, broker) for broker in set(old.isr) - set(state.isr))
+                step = 0 if keeps_leader and has_only_lost else 1
+                assert state.leader_epoch == old.leader_epoch + step, "only the loss of followers keeps the epoch"
                 if state.leader != old.leader and old.leader in self.tree.workers:
                     has_restarted = self.tree.workers[old.leader].epoch != old.broker_epochs[old.leader]
                     assert has_restarted or state.leader == old.ready_successor, "a live leader hands over"

@@ -69,7 +69,9 @@ def test_next_state(
         return
     assert after is not None
     assert (after.leader, tuple(sorted(after.isr))) == expected
-    assert after.leader_epoch == before.leader_epoch + 1
+    stayed = {b for b in before.isr if b in brokers and brokers[b] == before.broker_epochs.get(b, brokers[b])}
+    has_only_lost_followers = after.leader == before.leader and set(after.isr) == stayed
+    assert after.leader_epoch == before.leader_epoch + (0 if has_only_lost_followers else 1)
     assert after.controller_epoch == 7
     if after.leader != -1:
         assert after.broker_epochs == {b: brokers[b] for b in after.isr}
@@ -95,15 +97,15 @@ HANDOVERS = {
     "a later successor is ready": ((MOVING, handing_over(2, MOVED, 1, 4, 3, ready=3), {}), (3, (1, 3, 4), 6, None)),
     "a dead follower leaves at once": (
         (HOME, handing_over(2, ALL, 1), {"live": live(1, 2)}),
-        (2, (1, 2), 6, Handover((1,))),
+        (2, (1, 2), 5, Handover((1,))),
     ),
     "the ready successor has restarted": (
         (HOME, handing_over(2, ALL, 1, ready=1), {"live": live(*ALL, bounced=(1,))}),
-        (2, (2, 3), 6, None),
+        (2, (2, 3), 5, None),
     ),
     "the ready successor stops too": (
         (HOME, handing_over(1, ALL, 2, 3, ready=2), {"stopping": {1, 2}}),
-        (1, (1, 3), 6, Handover((3,))),
+        (1, (1, 3), 5, Handover((3,))),
     ),
     "all brokers stop": ((HOME, handing_over(1, ALL, 2, 3, ready=2), {"stopping": {1, 2, 3}}), (1, ALL, 5, None)),
     "a dead leader is not waited for": ((HOME, handing_over(1, ALL, 3), {"live": live(2, 3)}), (2, (2, 3), 6, None)),

@@ -342,6 +342,20 @@ def test_a_follower_joins_only_after_it_has_read_the_current_assignment() -> Non
     assert partition.isr_change(0).state.isr == REPLICAS
 
 
+def test_a_removed_follower_rejoins_only_after_it_has_read_its_removal() -> None:
+    """The leader has not heard that broker 3 is dead, and the leader epoch is the same as in its last fetch."""
+    partition = leader((1, 2, 3))
+    old = partition.version
+    partition.follower_fetched(3, EPOCHS[3], 10, 0, state_version=old)
+    removed = partition.state.with_isr((1, 2), {1: EPOCHS[1], 2: EPOCHS[2]}, REPLICAS)
+    assert not partition.apply_state(removed, old + 1, partition.assignment, EPOCHS[1], 0)
+    assert partition.isr_change(0) is None
+    partition.follower_fetched(3, EPOCHS[3], 10, 0, state_version=old)
+    assert partition.isr_change(0) is None
+    partition.follower_fetched(3, EPOCHS[3], 10, 0, state_version=old + 1)
+    assert partition.isr_change(0).state.isr == REPLICAS
+
+
 def test_a_replica_being_reassigned_does_not_join_on_stale_progress() -> None:
     """A replica being removed stays out of the ISR. One that is added back may have deleted its log meanwhile."""
     for assignment in (ReplicaAssignment(REPLICAS, removing=(3,)), ReplicaAssignment(REPLICAS, adding=(3,))):
