@@ -1,8 +1,11 @@
 """A fault's report names the commits that a coordinator has acknowledged and lost."""
 
+from contextlib import nullcontext
+
 import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 
+from brokerdemo.common.internal_topics import TRANSACTIONS_TOPIC, partition_of
 from brokerdemo.observe.statements import answers
 from brokerdemo.observe.statements import types as t
 
@@ -40,20 +43,18 @@ def test_a_group_loses_its_offsets_with_their_only_disk_but_not_in_a_crash(broke
 def test_a_commit_is_lost_with_its_coordinators_log_unless_its_marker_is_written(brokers, has_marker):
     producer = Producer({"bootstrap.servers": brokers.bootstrap, "transactional.id": "pay", "log_level": 0})
     producer.init_transactions(PATIENCE_S)
-    coordinator = brokers.cut("coordinator:pay", "clients").target
-    brokers.heal()
+    states = producer.list_topics(TRANSACTIONS_TOPIC, PATIENCE_S).topics[TRANSACTIONS_TOPIC].partitions
+    coordinator = states[partition_of("pay", len(states))].leader
     elsewhere = next(number for number in range(2) if brokers.leader("orders", number) != coordinator)
     producer.begin_transaction()
     producer.produce("orders", b"paid", partition=elsewhere)
     assert producer.flush(PATIENCE_S) == 0
-    if not has_marker:
-        brokers.cut(1, 2)
-    producer.commit_transaction(PATIENCE_S)
-    if has_marker:
-        producer.begin_transaction()  # the coordinator lets it begin once the markers are written
-        producer.produce("orders", b"open", partition=elsewhere)
-        assert producer.flush(PATIENCE_S) == 0
-
-    fault = brokers.kill(coordinator, power_cut=True)
+    with nullcontext() if has_marker else brokers.cut(1, 2):
+        producer.commit_transaction(PATIENCE_S)
+        if has_marker:
+            producer.begin_transaction()  # the coordinator lets it begin once the markers are written
+            producer.produce("orders", b"open", partition=elsewhere)
+            assert producer.flush(PATIENCE_S) == 0
+        fault = brokers.kill(coordinator, power_cut=True)
     brokers.heal()
     assert losses_in(brokers, fault) == [t.NoLoss.FINAL if has_marker else t.TransactionLost(1)]
