@@ -1,6 +1,6 @@
 """Runs the same faults here and on Apache Kafka, and reports what a stock client experiences.
 
-    python -m bench.differences [EXPERIMENT ...] [--on ours like-kafka 4.3 3.9] [--seconds 30]
+    python -m bench.differences [EXPERIMENT ...] [--on ours like-kafka 4.4 3.9] [--seconds 30]
 
 Each experiment gets a new cluster of three brokers with default settings. `like-kafka` is our cluster with
 `--like-kafka`. docs/differences.md has the results.
@@ -36,7 +36,7 @@ from brokerdemo.common.errors import Code
 from coordination.testing import apache
 
 TOPIC = GROUP = "orders"
-SYSTEMS = ("ours", "like-kafka", "4.3", "3.9")
+SYSTEMS = ("ours", "like-kafka", "4.4", "3.9")
 OUR_OPTIONS = {"ours": [], "like-kafka": ["--like-kafka"]}
 INTERVAL_S = 0.05
 STOPPED_S = 3
@@ -198,7 +198,7 @@ def _observe(experiment: Experiment, bootstrap: str, act: Act, seconds: float) -
 
 def outcome(experiment: Experiment, system: str, seconds: float) -> str:
     """Run an experiment on a new cluster, and return the table's cell. It is `-` if there is nothing to run."""
-    if system == "4.3" and "coordination" in experiment.roles:
+    if system == "4.4" and "coordination" in experiment.roles:
         return "-"
     if system not in OUR_OPTIONS and apache.why_unavailable():
         return "needs Java and Maven"

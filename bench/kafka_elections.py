@@ -1,4 +1,4 @@
-"""Measures how long Apache Kafka 4.3 takes to replace a dead broker that has many partitions.
+"""Measures how long Apache Kafka 4.4 takes to replace a dead broker that has many partitions.
 
 Kafka would first wait for the broker's session to expire. So the broker is unregistered at once, as the supervisor
 closes the session of a dead broker here. The time runs from that request until every new leader answers ListOffsets.

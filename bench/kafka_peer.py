@@ -1,7 +1,7 @@
 """Runs Apache Kafka on loopback, for benchmarks and for `make peers`. It needs Java and Maven.
 
-Kafka 3.9 runs with Apache ZooKeeper, and Kafka 4.3 in KRaft mode. Both have Kafka's default settings. The variable
-KAFKA_VERSION selects another version for KRaft mode, such as 4.4.0.
+Kafka 3.9 runs with Apache ZooKeeper, and Kafka 4.4 in KRaft mode. Both have Kafka's default settings, and the JVM's
+usual compilers. The variable KAFKA_VERSION selects another version for KRaft mode, such as 4.3.0.
 """
 
 import os
@@ -26,10 +26,11 @@ from coordination.testing import apache
 from coordination.testing.process import Process
 
 VERSION = "3.9.2"
-KRAFT_VERSION = os.environ.get("KAFKA_VERSION", "4.3.0")
+KRAFT_VERSION = os.environ.get("KAFKA_VERSION", "4.4.0")
 JVM = ("-server", "-Xms1g", "-Xmx1g", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20")
 """The options with which Kafka's own scripts start a broker."""
-SMALL_JVM = ("-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Xmx512m")
+SMALL_JVM = ("-XX:+UseSerialGC", "-Xmx512m")
+"""The options for comparisons of behaviour, which do not depend on speed."""
 READY_TIMEOUT_S = 180
 LOOK_EVERY_S = 0.2
 SEPARATE_CONTROLLER = 101
@@ -48,7 +49,7 @@ with socket.socket(socket.AF_UNIX) as control:
 """
 
 
-def class_path(version: str = VERSION) -> str:
+def class_path(version: str = KRAFT_VERSION) -> str:
     """Return the Java class path of the broker and Kafka's tools. The first call downloads them."""
     libraries = (
         ("org.apache.kafka", "kafka_2.13", version),
@@ -120,9 +121,9 @@ class Kafka:
 
 
 @contextmanager
-def with_zookeeper(brokers: int = 3, jvm: Sequence[str] = SMALL_JVM) -> Iterator[Kafka]:
+def with_zookeeper(brokers: int = 3) -> Iterator[Kafka]:
     """Run Kafka 3.9 and one ZooKeeper server during the block."""
-    java = ["java", *jvm, "-cp", class_path()]
+    java = ["java", *SMALL_JVM, "-cp", class_path(VERSION)]
     with tempfile.TemporaryDirectory(prefix="kafka-") as scratch, ExitStack() as stack:
         zoo = stack.enter_context(apache.standalone())
         addresses = [f"127.0.0.1:{port}" for port in apache.free_ports(brokers)]
@@ -184,8 +185,8 @@ def with_kraft(
 
 @contextmanager
 def kafka(brokers: int) -> Iterator[tuple[str, list[int]]]:
-    """Run Kafka 3.9 with its default heap, and yield its bootstrap servers and the pids of its brokers."""
-    with with_zookeeper(brokers, JVM) as cluster:
+    """Run Kafka 4 with its default heap, and yield its bootstrap servers and the pids of its brokers."""
+    with with_kraft(count=brokers, jvm=JVM) as cluster:
         yield cluster.bootstrap, [broker.pid for broker in cluster.nodes.values()]
 
 

@@ -1,6 +1,6 @@
 """Compares the verdicts on small services after kills, a pause, a shutdown and a rolling restart, on Kafka and here.
 
-    python -m bench.like_kafka [FAULT ...] [--on 4.3 4.3 like-kafka ours] [--services NAME ...]
+    python -m bench.like_kafka [FAULT ...] [--on 4.4 4.4 like-kafka ours] [--services NAME ...]
 
 Each fault gets a new cluster of three brokers, on which all services run side by side. A service passes if it does not
 fail, and each of its orders reaches its output topic. A system that is named twice after --on runs twice. The first
@@ -33,7 +33,7 @@ from brokerdemo.common.internal_topics import OFFSETS_TOPIC, TRANSACTIONS_TOPIC,
 from coordination.testing import apache
 
 FAULTS = ("kill", "second_kill", "pause", "stop", "rolling")
-SYSTEMS = ("4.3", "like-kafka", "ours")
+SYSTEMS = ("4.4", "like-kafka", "ours")
 ORDER_INTERVAL_S = 0.1
 WARM_UP_ORDERS = (1, 30)
 """The first order waits until all services have started, so that no backlog fills a small buffer."""
@@ -295,7 +295,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     options = parser.parse_args(argv)
     if unknown := set(options.faults) - set(FAULTS):
         parser.error(f"there is no fault {min(unknown)}")
-    needs_java = "4.3" in options.on or any(name.startswith("java") for name in options.services)
+    needs_java = "4.4" in options.on or any(name.startswith("java") for name in options.services)
     if needs_java and (why := apache.why_unavailable()):
         parser.error(why)
     print(f"| fault | service | {' | '.join(options.on)} |\n{'|---' * (len(options.on) + 2)}|")

@@ -1,6 +1,6 @@
-"""Runs `certify` on services that use various clients and frameworks, here and on Apache Kafka 4.3.
+"""Runs `certify` on services that use various clients and frameworks, here and on Apache Kafka 4.4.
 
-    python -m bench.one_line [--on 4.3 like-kafka] [--services NAME ...] [-- OPTION OF CERTIFY ...]
+    python -m bench.one_line [--on 4.4 like-kafka] [--services NAME ...] [-- OPTION OF CERTIFY ...]
 
 A relay should fail here if it fails in any fault of `bench.like_kafka`, which counts the outputs independently. For
 the services of `bench.shapes`, the table has the truth of the same run, and whether the verdict agrees with it.
@@ -23,7 +23,7 @@ from typing import NamedTuple
 from bench import kafka_peer, like_kafka, relays, shapes
 from bench.shapes import truth
 
-SYSTEMS = ("4.3", "like-kafka")
+SYSTEMS = ("4.4", "like-kafka")
 RELAYS = (
     "sarama_relay",
     "kafka_go_relay",
@@ -119,7 +119,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     for system in arguments.on:
         with ExitStack() as stack:
             options = [*arguments.options]
-            if system == "4.3":
+            if system == "4.4":
                 kafka = stack.enter_context(kafka_peer.with_kraft())
                 external = {"bootstrap": kafka.bootstrap, **stack.enter_context(kafka.shell_commands())}
                 options += [f"--{option}={value}" for option, value in external.items()]

@@ -1,4 +1,4 @@
-"""Times the move of one large partition and of 200 small ones, here and on Apache Kafka 4.3.
+"""Times the move of one large partition and of 200 small ones, here and on Apache Kafka 4.4.
 
     python -m bench.reassignment              # about three minutes; Kafka needs Java and Maven
     python -m bench.reassignment --no-peer --runs 3 --json

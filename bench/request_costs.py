@@ -1,4 +1,4 @@
-"""Measures every request, and a whole test, on a new cluster, on a full one, and on a full Apache Kafka 4.3.
+"""Measures every request, and a whole test, on a new cluster, on a full one, and on a full Apache Kafka 4.4.
 
     python -m bench.request_costs          # ten minutes; compares with Apache Kafka if Java and Maven are there
     python -m bench.request_costs --quick  # our clusters only

@@ -175,7 +175,7 @@ def consume(bootstrap: str, topic: str, records: int, backoff_ms: int = 1) -> No
 def consumer_perf_test(bootstrap: str, topic: str, records: int) -> float:
     """Read the records with `kafka-consumer-perf-test`, and return the seconds that it spent fetching."""
     tool = ["java", "-cp", class_path(), "org.apache.kafka.tools.ConsumerPerformance"]
-    options = ["--bootstrap-server", bootstrap, "--topic", topic, "--messages", str(records), "--group", topic]
+    options = ["--bootstrap-server", bootstrap, "--topic", topic, "--num-records", str(records), "--group", topic]
     header, values = subprocess.run(tool + options, check=True, capture_output=True, text=True).stdout.splitlines()
     result = dict(zip(header.split(", "), values.split(", "), strict=True))
     if int(result["data.consumed.in.nMsg"]) < records:

@@ -16,7 +16,7 @@ plain `pytest`, and each night. These variables make other tests run longer or d
   independent witness (`tests/brokerdemo/cli/test_witness.py`, with `-m long`).
 * `DASHBOARD_SEED=7`: Another series of faults for the comparison of the dashboard with `status` and `timeline`
   (`tests/brokerdemo/dashboard/test_agreement.py`, with `-m long`).
-* `KAFKA_VERSION=4.4.0`: `make peers` and the benchmarks with this version of Kafka instead of 4.3.
+* `KAFKA_VERSION=4.3.0`: `make peers` and the benchmarks with this version of Kafka instead of 4.4.
 * `ABUSE_SIZE=1`: Clients that read slowly, flood the server or leave connections half open
   (`tests/coordination/server/test_abuse.py`).
 """
