@@ -40,6 +40,7 @@ from coordination.testing import apache
 SETTINGS = {"group.initial.rebalance.delay.ms": "0"}
 RECORDS = 10
 ROUND_TRIPS = 2000
+WARM_UP_REPEATS = 4200
 PAUSE_S = 0.05
 """The time in which a cluster finishes the work that follows its responses, before the next measurement."""
 
@@ -134,7 +135,7 @@ def main(arguments: Sequence[str]) -> int:
             kafka = stack.enter_context(with_kraft(jvm=JVM, settings=SETTINGS))
             clients["Kafka"] = Client(kafka.bootstrap, stack)
             clients["Kafka"].fill(options.topics)
-            measure([clients["Kafka"]], options.rounds, repeats=200)
+            measure([clients["Kafka"]], options.rounds, repeats=WARM_UP_REPEATS // options.rounds)
         for rounds in 1, options.rounds:
             measure([*clients.values()], rounds)
         bounds = lower_bounds(clusters["full"])
