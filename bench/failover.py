@@ -16,7 +16,7 @@ import statistics
 import subprocess
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -24,6 +24,7 @@ from typing import Any
 
 from bench.kafka_client import Writer, lost_and_duplicates
 from bench.load import load_average, percentile, rss_mib
+from brokerdemo.cluster.processes import fork_server, launcher
 from brokerdemo.cluster.up_options import TopicSpec, UpOptions
 from brokerdemo.testing.harness.control.fresh_cluster import fresh_cluster
 
@@ -140,6 +141,7 @@ def running(
     data: str | None = None,
     session_timeout_ms: int = UpOptions().session_timeout_ms,
     like_kafka: bool = False,
+    new_zygote: Callable[[], launcher.Zygote] = fork_server.new_zygote,
 ) -> Iterator[Cluster]:
     """Start a cluster with one topic. It stops at the end of the block, or when this process exits or is killed."""
     options = UpOptions(
@@ -154,18 +156,18 @@ def running(
         session_timeout_ms=session_timeout_ms,
         ready_within_ms=COMMAND_TIMEOUT_S * 1000,
     )
-    with fresh_cluster(options) as name:
+    with fresh_cluster(options, new_zygote) as name:
         yield Cluster(name)
 
 
 def measure_up(brokers: int, runs: int) -> list[Line]:
-    """Start and stop a cluster `runs` times."""
+    """Start and stop a cluster `runs` times. As with `up`, each start includes its imports."""
     reported = Line(f"up -n {brokers} -d: registered and led", "ms", 1000)
     first_ack = Line("   to the first acknowledged record", "ms", 1200)
     memory = Line("   resident memory of all processes, with one client", "MiB", 450)
     shared = Line("   the same, shared pages counted once (PSS)", "MiB", None)
     for _ in range(runs):
-        with running(brokers, load_per_s=20) as cluster:
+        with running(brokers, load_per_s=20, new_zygote=launcher.spawn) as cluster:
             for line, took_ms in zip((reported, first_ack), cluster.start_ms(), strict=True):
                 line.values.append(took_ms)
             pids = processes_of(int(cluster.status()["brokers"][0]["pid"]))

@@ -13,17 +13,23 @@ from contextlib import suppress
 from pathlib import Path
 from typing import IO, Any
 
+from brokerdemo.common.visible_text import visible_line
+
 # structlog imports rich for coloured tracebacks, if it is installed. They are not used here, and importing structlog
 # takes 0.16 s without rich instead of 0.27 s. That time is part of `brokerdemo up`.
 _RICH = "rich"
 _hidden = _RICH not in sys.modules
 if _hidden:
     sys.modules[_RICH] = None  # type: ignore[assignment]  # documented: makes `import rich` an ImportError
+# Its imports of asyncio and pickle are not used either, and would take 1.6 MiB in every process.
+_mode, _filter = sys.get_lazy_imports(), sys.get_lazy_imports_filter()
+sys.set_lazy_imports_filter(lambda _importer, name, _names: name in ("asyncio", "pickle"))
+sys.set_lazy_imports("all")
 import structlog  # noqa: E402
 from structlog.typing import EventDict, WrappedLogger  # noqa: E402
 
-from brokerdemo.common.visible_text import visible_line  # noqa: E402
-
+sys.set_lazy_imports(_mode)
+sys.set_lazy_imports_filter(_filter)
 if _hidden:
     del sys.modules[_RICH]
 

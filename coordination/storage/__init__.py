@@ -4,7 +4,7 @@
 `version-2/snapshot.<zxid>`. ZooKeeper and its tools can read them, and this package can read ZooKeeper's files.
 """
 
-from coordination.storage.errors import (
+lazy from coordination.storage.errors import (
     DataDamagedError,
     DirectoryLockedError,
     LogDamagedError,
@@ -13,10 +13,10 @@ from coordination.storage.errors import (
     SnapshotDamagedError,
     StorageError,
 )
-from coordination.storage.log_file import Repair
-from coordination.storage.snapshot import Snapshot, SnapshotWriter
-from coordination.storage.txn_log import MemoryLog, TransactionLog, TxnLog
-from coordination.storage.txn_snap_log import Restored, TxnSnapLog
+lazy from coordination.storage.log_file import Repair
+lazy from coordination.storage.snapshot import Snapshot, SnapshotWriter
+lazy from coordination.storage.txn_log import MemoryLog, TransactionLog, TxnLog
+lazy from coordination.storage.txn_snap_log import Restored, TxnSnapLog
 
 __all__ = [
     "DataDamagedError",

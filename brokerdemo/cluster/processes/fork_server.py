@@ -128,7 +128,7 @@ class _ForkedZygote(Zygote):
 
 def main(requests_fd: int) -> NoReturn:
     """Fork a zygote for each request, until the socket closes."""
-    marks = zygote.initialize()
+    marks = zygote.initialize(is_shared=True)
     signal.signal(signal.SIGCHLD, _reap)
     with socket.socket(fileno=requests_fd) as requests:
         while fds := socket.recv_fds(requests, 1, 4)[1]:

@@ -4,39 +4,41 @@ The children work without it, only more slowly: a broker compiled for a fifth of
 """
 
 import codecs
-from typing import Any, Final
+import gc
+import importlib
+import sys
+from typing import Any
 
-import brokerdemo.broker.main
-import brokerdemo.broker.serving.request_interceptor
-import brokerdemo.cluster.prober.main
-import brokerdemo.cluster.supervisor  # noqa: F401 - the modules of the children
 from brokerdemo.kafka import api, message_codec
 from brokerdemo.kafka.api import fetch, list_offsets, metadata, produce, transactions
-from brokerdemo.kafka.client.event_loops import FETCH_BY_NAME
 from brokerdemo.version import version
+lazy from brokerdemo.kafka.client.event_loops import FETCH_BY_NAME
 
-_REQUESTS: Final[list[tuple[api.Api[Any, Any], int]]] = [
-    (api.API_VERSIONS, 0),
-    (fetch.FETCH, fetch.FETCH.sent_version),
-    (fetch.FETCH, FETCH_BY_NAME),
-    (list_offsets.LIST_OFFSETS, list_offsets.LIST_OFFSETS.sent_version),
-    (metadata.METADATA, metadata.METADATA.sent_version),
-    (produce.PRODUCE, produce.PRODUCE.sent_version),
-    (transactions.INIT_PRODUCER_ID, transactions.INIT_PRODUCER_ID.sent_version),
-]
-"""The requests that the followers and the prober send, each with its version."""
+_CHILD_MODULES = "broker.main", "broker.serving.request_interceptor", "cluster.prober.main", "cluster.processes.child"
 
 
 def run() -> None:
     """Fill the caches that the children inherit."""
-    version()  # it asks git
+    version()  # it asks git, or the package's metadata
+    importlib.import_module("crc32c")  # it reads its own metadata
+    # Nothing needs the readers of metadata any more. The imports that follow reuse their 2 MiB.
+    for name in [name for name in sys.modules if name.startswith(("importlib.metadata", "email", "zipfile"))]:
+        del sys.modules[name]
+    vars(importlib).pop("metadata", None)
+    gc.collect()
+    for name in _CHILD_MODULES:
+        importlib.import_module(f"brokerdemo.{name}")
     codecs.lookup("idna")  # for `getaddrinfo`
     _compile_codecs()
     _compile_constructors()
 
 
 def _compile_codecs() -> None:
-    for request, number in _REQUESTS:
+    """Compile the codecs of the requests that the followers and the prober send."""
+    sent = fetch.FETCH, list_offsets.LIST_OFFSETS, metadata.METADATA, produce.PRODUCE, transactions.INIT_PRODUCER_ID
+    versions: list[tuple[api.Api[Any, Any], int]] = [(request, request.sent_version) for request in sent]
+    versions += [(api.API_VERSIONS, 0), (fetch.FETCH, FETCH_BY_NAME)]
+    for request, number in versions:
         messages: list[type] = [request.request, request.response]
         for message in messages:
             message_codec.reader(message, number, request.flexible(number))

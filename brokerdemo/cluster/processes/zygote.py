@@ -1,4 +1,4 @@
-"""The zygote: a process that imports all modules once and then forks the other processes of the cluster.
+"""The zygote: a process that imports the shared modules once and then forks the other processes of the cluster.
 
     launcher --options--> zygote --fork--> supervisor --"fork broker 3"--> zygote --fork--> broker 3
                                                      <--pid, pidfd, exits--
@@ -22,8 +22,8 @@ import socket
 import sys
 import time
 import traceback
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from typing import Any, NoReturn
 lazy import ctypes
 
@@ -48,21 +48,13 @@ CONTINUED_POLL_MS = 50
 """How often a stopped child is checked. Not every system sends SIGCHLD when it continues."""
 
 
-def _load() -> dict[str, int]:
-    """Import the modules that the children need. Return a monotonic timestamp for each step, for `where_ms`."""
-    # Garbage collection during imports finds nothing and takes an eighth of the time (measured).
-    gc.disable()
-    at = {"zygote_started": time.monotonic_ns()}
-    coordination.__main__.preload()
-
-    at["server_imported"] = time.monotonic_ns()
-    # The package imports its client lazily.
-    _ = coordination.connect
-    _ = coordination.close_session
-    at["client_imported"] = time.monotonic_ns()
-    warm_up.run()
-    at["all_imported"] = time.monotonic_ns()
-    return at
+@contextmanager
+def _importing() -> Iterator[None]:
+    """Freeze what the block imports. The collector then never writes to it, so children keep sharing its pages."""
+    gc.disable()  # during imports it finds nothing and takes an eighth of the time (measured)
+    yield
+    gc.freeze()
+    gc.enable()
 
 
 def main(from_launcher: int, to_launcher: int) -> int:
@@ -73,18 +65,24 @@ def main(from_launcher: int, to_launcher: int) -> int:
     return run(from_launcher, to_launcher, initialize())
 
 
-def initialize() -> dict[str, int]:
-    """Detach this process from the terminal, and import all modules. Return the timestamps of the steps."""
+def initialize(*, is_shared: bool = False) -> dict[str, int]:
+    """Detach this process from the terminal, and import the modules. Return monotonic timestamps, for `where_ms`.
+
+    The supervisor and the coordination server import their own modules after the fork, because all other children would
+    carry them too. Only a process that `is_shared` by many clusters imports them in advance.
+    """
+    started_ns = time.monotonic_ns()
     os.setsid()  # Ctrl-C in the terminal must not reach the cluster; discard one that is already pending
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGINT])
     signal.signal(signal.SIGINT, signal.default_int_handler)
     coordination.__main__.prepare()
-    loaded = _load()
-    # Freeze the imported objects: the collector then never writes to them, so children keep sharing their pages.
-    gc.freeze()
-    gc.enable()
-    return loaded | {"frozen": time.monotonic_ns()}
+    with _importing():
+        warm_up.run()
+        if is_shared:
+            coordination.__main__.preload()
+            _ = supervisor.main
+    return {"zygote_started": started_ns, "all_imported": time.monotonic_ns()}
 
 
 def run(from_launcher: int, to_launcher: int, loaded: dict[str, int]) -> int:
@@ -150,7 +148,7 @@ class _Zygote:
         signal.signal(signal.SIGCHLD, lambda _signum, _frame: None)
         signal.set_wakeup_fd(self._wake_write.fileno(), warn_on_full_buffer=False)
         args = {"options": asked["options"], "asked_ns": asked["asked_ns"], "loaded": loaded, "zygote_pid": self._pid}
-        self._supervisor = self._fork(lambda: supervisor.main(args, theirs, launcher), pdeathsig=False)
+        self._supervisor = self._fork(lambda: _supervisor(args, theirs, launcher), pdeathsig=False)
         theirs.close()
         for fd in launcher:
             os.close(fd)
@@ -271,6 +269,12 @@ def _die_with_parent(parent: int) -> None:
 # --- the entry points of the children
 
 
+def _supervisor(args: dict[str, Any], zygote: socket.socket, launcher: tuple[int, int]) -> int:
+    with _importing():
+        supervise = supervisor.main
+    return supervise(args, zygote, launcher)
+
+
 def _broker(options: dict[str, Any], fds: list[int]) -> int:
     channel, *ack_table = fds
     return broker_main.run(StartSettings(**options, channel_fd=channel), ack_table_fd=next(iter(ack_table), None))
@@ -278,6 +282,8 @@ def _broker(options: dict[str, Any], fds: list[int]) -> int:
 
 def _coordination_server(options: dict[str, Any], fds: list[int]) -> int:
     (ready,) = fds
+    with _importing():
+        coordination.__main__.preload()
     told = ["--ready-fd", str(ready), "--log-fd", str(os.dup(ready))]  # the server closes the first one
     return coordination.__main__.main([*options["argv"], *told])
 

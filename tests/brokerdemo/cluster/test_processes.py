@@ -239,7 +239,7 @@ def test_a_forked_child_finds_its_modules_imported_and_its_codecs_compiled() -> 
     code = """
 import socket, sys
 from brokerdemo.cluster.processes import zygote
-zygote.initialize()
+zygote.initialize(is_shared=True)
 sys.addaudithook(lambda event, arguments: event in ("import", "compile", "subprocess.Popen") and print(event))
 import brokerdemo.broker.main, brokerdemo.cluster.prober.main, brokerdemo.cluster.supervisor
 from brokerdemo.kafka.api.fetch import FETCH, FetchRequest
@@ -248,3 +248,16 @@ socket.getaddrinfo("127.0.0.1", 0)
 print(bool(brokerdemo.version.version()))
 """
     assert subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout == "True\n"
+
+
+@pytest.mark.processes
+def test_a_broker_inherits_no_large_modules_that_it_does_not_use() -> None:
+    code = """
+import sys
+from brokerdemo.cluster.processes import zygote
+zygote.initialize()
+unused = {"brokerdemo.cluster.supervisor", "coordination.server.main", "asyncio", "email"}
+print(*sys.modules.keys() & {"brokerdemo.broker.main", *unused})
+"""
+    imported = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout
+    assert imported.split() == ["brokerdemo.broker.main"]
