@@ -261,7 +261,7 @@ class Client:
         return self._session.alive_until_s
 
     def ping_often(self) -> None:
-        """Ping a standalone server after a tenth of the session timeout instead of a third, as in an ensemble.
+        """Ping a standalone server after a tenth of the session timeout instead of a quarter, as in an ensemble.
 
         The session then outlives a crash of the program by at least nine tenths of its timeout.
         """

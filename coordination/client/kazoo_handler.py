@@ -8,7 +8,7 @@ kazoo counterparts: SequentialThreadingHandler, ConnectionHandler.
   because a process that was paused may read bytes that are as old as the pause.
 * A reply proves only that the session was alive when its request was sent, so the expiry counts from that time.
 * The client disconnects from a server that has not replied for 2/3 of the session timeout, even if writes still work.
-* A ping is sent after at most 2/3 of that read timeout, and at most 20 pings are sent per session timeout.
+* A ping is sent after a quarter of the session timeout without a request. In between, an idle thread sleeps.
 * In an ensemble, the client pings more often and leaves a silent member sooner, so that it has reached another member
   before the holders of locks must give up.
 * Requests, credentials and session passwords are never logged, and errors in the thread are not printed to stderr.
@@ -40,7 +40,7 @@ from kazoo.exceptions import (
     SessionMovedError,
     UnimplementedError,
 )
-from kazoo.protocol.connection import WATCH_XID, ConnectionHandler
+from kazoo.protocol.connection import PING_XID, WATCH_XID, ConnectionHandler
 from kazoo.protocol.serialization import SASL, Connect, Sync, Watch, int_struct
 from kazoo.protocol.states import KeeperState
 
@@ -56,9 +56,9 @@ from coordination.secret import Secret
 REQUESTS_PER_POLL = 32
 # As fractions of the session timeout:
 SILENCE = 2 / 3  # disconnect after this long without a reply (ZooKeeper: readTimeout)
-TICK = 1 / 6  # the longest that the connection thread blocks
-PING_GAP = 1 / 20  # the shortest time between two pings
-MEMBER_PING_GAP = 1 / 10  # in an ensemble, the longest time without a request or a ping
+TICK = 1 / 6  # the longest that the connection thread blocks while a reply may arrive
+PING_GAP = 1 / 4  # the longest time without a request or a ping
+MEMBER_PING_GAP = 1 / 10  # the same in an ensemble
 MEMBER_SILENCE = 1 / 5  # try another member once a reply is this much later than usual
 # A follower answers at once, but reports the session to the leader only every half tick, and never if it hangs first.
 # The leader's last renewal can be half a tick or two ping gaps older, and a session timeout is at least two ticks.
@@ -117,6 +117,7 @@ class KazooHandler:
         self.host_count = 1
         self.is_ensemble = False  # whether a reply has had a zxid with an epoch, which only an election assigns
         self.pings_often = False  # whether to ping a standalone server as often as a member of an ensemble
+        self.has_read_ping = False  # whether the latest frame was the reply to a ping
         self.last_heard_s = time.monotonic()
         self.confirmed_s = self.last_heard_s  # when the latest request that has been answered was sent
         self.round_trip_s = 0.0  # how long its reply took
@@ -226,9 +227,9 @@ class KazooHandler:
             self._requests_since_poll += 1
             return ([server, requests] if server.pending() else [requests]), [], []
         self._requests_since_poll = 0
-        wait_s = 0.0 if server.pending() else self._bounded(timeout, True)
-        if self.is_ensemble or self.pings_often:
-            wait_s = min(wait_s, self._ping_member())
+        until_ping_s = self._ping_if_due()
+        is_resting = self.has_read_ping and not self._unanswered_since_s  # no reply can arrive; see `is_idle`
+        wait_s = 0.0 if server.pending() else min(until_ping_s, self._bounded(None, not is_resting))
         ready = self._poll(server, requests, wait_s)
         if server.pending() and server not in ready:
             ready.insert(0, server)
@@ -240,9 +241,13 @@ class KazooHandler:
         # check the clock.
         return [self], [], []
 
-    def _ping_member(self) -> float:
+    @property
+    def ping_gap_s(self) -> float:
+        return self.session_timeout_s * (MEMBER_PING_GAP if self.is_ensemble or self.pings_often else PING_GAP)
+
+    def _ping_if_due(self) -> float:
         """Send a ping if one is due, and return the seconds until the next ping or the read timeout."""
-        gap_s = self.session_timeout_s * MEMBER_PING_GAP
+        gap_s = self.ping_gap_s
         if time.monotonic() >= self._sent_s + gap_s:
             self.send_ping()
         return max(min(self._sent_s + gap_s, self._read_deadline_s()) - time.monotonic(), TICK_MIN_S)
@@ -317,8 +322,8 @@ class KazooHandler:
 
     @property
     def is_idle(self) -> bool:
-        """True if no request or ping is in flight, and the connection thread is not about to leave this server."""
-        return not self._unanswered_since_s and time.monotonic() < self._read_deadline_s()
+        """True if nothing is in flight, and the connection thread neither rests nor is about to leave this server."""
+        return not (self._unanswered_since_s or self.has_read_ping) and time.monotonic() < self._read_deadline_s()
 
     def note_request(self) -> None:
         """Record that a request or a ping is about to be sent."""
@@ -474,6 +479,7 @@ class KazooConnection(ConnectionHandler):
 
     def _read_header(self, timeout: float) -> Any:
         header, buffer, offset = super()._read_header(timeout)
+        self._kazoo_handler.has_read_ping = header.xid == PING_XID
         if header.xid != WATCH_XID:
             self._kazoo_handler.is_ensemble |= header.zxid >> 32 > 0
             self._kazoo_handler.note_answer()
@@ -538,9 +544,8 @@ class KazooConnection(ConnectionHandler):
     def _send_ping(self, connect_timeout: float) -> None:
         if self._kazoo_handler.is_program_hung():
             raise SessionExpiredError
-        # kazoo subtracts up to 0.4 s from the ping interval, so with a session timeout below 1.2 s it would ping
-        # continuously.
+        # kazoo calls this too, at random times, and continuously with a session timeout below 1.2 s.
         now_s = time.monotonic()
-        if now_s - self._last_ping_s >= self._kazoo_handler.session_timeout_s * PING_GAP:
+        if now_s >= self._last_ping_s + self._kazoo_handler.ping_gap_s:
             self._last_ping_s = now_s
             super()._send_ping(connect_timeout)

@@ -420,3 +420,19 @@ async def test_a_blocked_write_ends_before_the_session_expires(
     async with serving(stop_reading) as address, coordination.connect(address, session_timeout_ms=timeout_ms) as zk:
         with pytest.raises(error), trio.fail_after(0.95 * timeout_ms / 1000):
             await zk.set("/large", bytes(50 << 20))
+
+
+def test_an_unused_session_wakes_its_thread_only_to_ping(monkeypatch: pytest.MonkeyPatch) -> None:
+    waits_ms: list[float] = []
+    monkeypatch.setattr(time, "monotonic", lambda: 1000.0)
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        under_test = kazoo_handler.KazooHandler(6000)
+        requests, _ = under_test.create_socket_pair()
+        with under_test.create_connection(listener.getsockname(), timeout=1.0) as connection, closing(requests):
+            monkeypatch.setattr(select, "poll", lambda: Mock(poll=lambda wait_ms: waits_ms.append(wait_ms) or []))
+            under_test.has_read_ping = True
+            under_test.select([connection, requests], [], [], 0.1)
+            assert not under_test.is_idle  # a reply during so long a wait could not be dated within a tick
+            under_test.note_request()
+            under_test.select([connection, requests], [], [], 0.1)
+    assert waits_ms == [1500, 1000]
