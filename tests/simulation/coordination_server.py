@@ -3,6 +3,8 @@
 import random
 from dataclasses import replace
 
+from coordination.storage.commit_count import commit_count
+
 from .ensemble.invariants import ServerInvariants
 from .ensemble.parameters import ServiceParameters
 from .ensemble.service import CLIENT_PORT, Service
@@ -19,6 +21,8 @@ def start(seed: int) -> Service:
     rng = random.Random(f"service {seed}")
     drawn = ServiceParameters.draw(rng, voters=3 if rng.random() < ENSEMBLE_SHARE else 1)
     settings = drawn.settings | {"digest.enabled": "false", "snapCount": 200, "txnLogSizeLimitInKb": 16}
+    if seed % 4:  # the others stand for an external server, which shares no memory with the brokers
+        commit_count.share()
     service = Service(
         replace(drawn, observers=0, purge_interval_s=5, send_buffer_bytes=1 << 20, settings=settings, limits={})
     )

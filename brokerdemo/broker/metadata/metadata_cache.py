@@ -31,6 +31,7 @@ from brokerdemo.broker.znodes import (
 from brokerdemo.common.listeners import Address
 from brokerdemo.common.topic_partition import PartitionKey
 from brokerdemo.kafka.api.metadata import LeaderIdAndEpoch, NodeEndpoint
+from coordination.storage.commit_count import commit_count
 
 DELETED_KEPT = 1000
 # How long Metadata responses still list a broker that left.
@@ -371,6 +372,18 @@ class CurrentTopics:
         self.session: coordination.Client | None = None
         self._next = _Lookup()
         self._one_at_a_time = trio.Lock()
+        self._synced_count = 0
+
+    @property
+    def is_synced(self) -> bool:
+        """True if the watches are known to have reported every committed change, so that a `sync` is not needed."""
+        return self.session is not None and 0 < self._synced_count == commit_count.read()
+
+    async def sync(self, zk: coordination.Client) -> None:
+        """Wait until the watches have reported every change that was committed before this call."""
+        count = commit_count.read()
+        await zk.sync(znodes.TOPICS)
+        self._synced_count = count
 
     async def learn(self, names: Collection[str]) -> bool:
         """Wait until the cache entries for these topics are at least as recent as this call.
@@ -378,7 +391,7 @@ class CurrentTopics:
         Return False if the coordination service does not respond, if the cache is still behind, or if a topic exists
         but cannot be read.
         """
-        if not names:
+        if not names or (self.is_synced and all(map(self._metadata.is_caught_up, names))):
             return True
         lookup = self._next
         lookup.names.update(names)
@@ -407,7 +420,7 @@ class CurrentTopics:
                 malformed.add(name)
 
         try:
-            await _reply(zk, zk.sync(znodes.TOPICS))
+            await _reply(zk, self.sync(zk))
             unchanged = set(filter(self._metadata.is_caught_up, names))
             await side_by_side([partial(read, name) for name in names - unchanged])
         except* NO_REPLY:

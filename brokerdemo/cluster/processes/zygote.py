@@ -34,6 +34,7 @@ from brokerdemo.common.errors import ClusterError
 from brokerdemo.common.suggestions import SELECTION, Selection
 from coordination.faults import disk
 from coordination.faults.sockets import network
+from coordination.storage.commit_count import commit_count
 lazy from brokerdemo.broker import main as broker_main
 lazy from brokerdemo.broker.serving import request_interceptor
 lazy from brokerdemo.broker.settings.startup import StartSettings
@@ -114,6 +115,7 @@ def run(from_launcher: int, to_launcher: int, loaded: dict[str, int]) -> int:
     sys.stdout = sys.stderr = io.TextIOWrapper(
         _LogFile(2, "w", closefd=False), errors="backslashreplace", line_buffering=True
     )
+    commit_count.share()
     return _Zygote(launcher, asked, loaded).run()
 
 
