@@ -216,6 +216,8 @@ class Settings:
     broker: Values = field(default_factory=dict)
     topics: Mapping[str, Values] = field(default_factory=dict)
     groups: Mapping[str, Values] = field(default_factory=dict)
+    described: dict[object, Any] = field(default_factory=dict, init=False, compare=False, repr=False)
+    """What DescribeConfigs has derived from this snapshot."""
 
     def get[T](self, setting: Setting[T], topic: str = "") -> T:
         """Return the effective value for the broker, or for `topic`. For a group setting, `topic` is the group id."""

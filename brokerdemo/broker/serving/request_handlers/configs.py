@@ -62,6 +62,7 @@ from brokerdemo.kafka.server_connection import FEATURE_LEVELS_MAX, Request
 
 SETTINGS_WITHIN_S = 1.0
 TOPIC_WITHIN_S = 1.0
+DESCRIPTIONS_MAX = 100  # in the cache; the topics without settings of their own share one
 SOURCES = {
     TOPIC: ConfigSource.TOPIC,
     GROUP: ConfigSource.GROUP,
@@ -101,12 +102,7 @@ async def describe_configs(apis: KafkaApis, request: Request[DescribeConfigsRequ
             for source_scope, source in {CLUSTER: znodes.CONFIG_CLUSTER, scope: znode}.items():
                 if not (is_synced and apis.live.is_caught_up(source)):
                     await _refresh(apis, source_scope, source)
-            result.configs = _configs(apis, asked, scope)
-        for config in result.configs:
-            if not request.body.include_synonyms:
-                config.synonyms = []
-            if request.body.include_documentation:
-                config.documentation = SETTINGS[config.name].does
+            result.configs = _cached_configs(apis, request.body, asked, scope)
     pending.answer(DescribeConfigsResponse(results=results))
 
 
@@ -163,9 +159,11 @@ async def settings_applied(apis: KafkaApis, scope: str, znode: str, config: Mapp
 
 async def _sync(apis: KafkaApis) -> bool:
     """Wait briefly for the watch events of all earlier changes. Return False if some may still be missing."""
+    if apis.groups.topics.is_synced:
+        return True
     if apis.session is not None:
         with suppress(*OUTCOME_UNKNOWN), trio.move_on_after(SETTINGS_WITHIN_S):
-            await apis.session.sync(znodes.CONFIG_CLUSTER)
+            await apis.groups.topics.sync(apis.session)
             return True
     return False
 
@@ -177,27 +175,46 @@ async def _refresh(apis: KafkaApis, scope: str, znode: str) -> None:
             await settings_applied(apis, scope, znode, config.config)
 
 
-def _configs(apis: KafkaApis, asked: DescribeConfigsResource, scope: str) -> list[DescribeConfigsResourceResult]:
-    names = asked.configuration_keys
+def _cached_configs(
+    apis: KafkaApis, body: DescribeConfigsRequest, asked: DescribeConfigsResource, scope: str
+) -> list[DescribeConfigsResourceResult]:
+    """Describe a resource's settings. Responses share the list, so it must not be changed."""
+    settings, name, names = apis.live.present, asked.resource_name, asked.configuration_keys or ()
+    owner = name if name in settings.topics or name in settings.groups else ""
+    replicas = _replication_factor(apis.metadata, name) if scope == TOPIC else _cluster_size(apis.metadata)
+    key = scope, owner, replicas, body.include_synonyms, body.include_documentation
+    if names or (configs := settings.described.get(key)) is None:
+        configs = _configs(settings, scope, owner, replicas, names)
+        for config in configs:
+            if not body.include_synonyms:
+                config.synonyms = []
+            if body.include_documentation:
+                config.documentation = SETTINGS[config.name].does
+        if not names and len(settings.described) < DESCRIPTIONS_MAX:
+            settings.described[key] = configs
+    return configs
+
+
+def _configs(
+    settings: Settings, scope: str, owner: str, replicas: int, names: Collection[str]
+) -> list[DescribeConfigsResourceResult]:
     if scope == TOPIC:
-        topic = apis.metadata.topics.get(asked.resource_name)
-        partitions = topic.partitions.values() if topic is not None else ()
-        replication_factor = min((len(partition.assignment.replicas) for partition in partitions), default=1)
-        configs = describe_topic(apis.live.present, asked.resource_name, replication_factor, names or ())
+        configs = describe_topic(settings, owner, replicas, names)
     elif scope == GROUP:
-        configs = [_describe(apis.live.present, setting, asked.resource_name) for setting in GROUP_SETTINGS]
+        configs = [_describe(settings, setting, owner) for setting in GROUP_SETTINGS]
     elif scope == CLUSTER:
         # Of the defaults for all brokers, Kafka lists those that were set.
-        cluster = Settings(cluster=apis.live.present.cluster)
+        cluster = Settings(cluster=settings.cluster)
         configs = [_describe(cluster, setting) for setting in SETTINGS.all() if setting.name in cluster.cluster]
     else:
-        size = _cluster_size(apis.metadata)
-        configs = [
-            _describe(apis.live.present, _capped(setting, size))
-            for setting in BROKER_SETTINGS
-            if not is_removed(setting.name, apis.live.present)
-        ]
+        listed = (setting for setting in BROKER_SETTINGS if not is_removed(setting.name, settings))
+        configs = [_describe(settings, _capped(setting, replicas)) for setting in listed]
     return [config for config in configs if (config.name in names if names else _is_listed(config))]
+
+
+def _replication_factor(cache: MetadataCache, name: str) -> int:
+    partitions = cache.topics[name].partitions.values() if name in cache.topics else ()
+    return min((len(partition.assignment.replicas) for partition in partitions), default=1)
 
 
 def _is_listed(config: DescribeConfigsResourceResult) -> bool:
