@@ -146,6 +146,20 @@ class Client:
         feature = {"feature": "transaction.version", "max_version_level": 2}
         self.send("UpdateFeatures", feature_updates=feature, validate_only=True)
 
+    def look_up(self) -> None:
+        """Send the requests that need current metadata, each right after a change and then without one."""
+        topic = {"resource_type": ConfigResource.TOPIC, "resource_name": NAME}
+        described = {"resources": {**topic, "configuration_keys": None}}
+        group = {"groups": {"group_id": NAME, "topics": {"name": NAME, "partition_indexes": [0]}}}
+        lookups = ("DescribeConfigs", LEADER, "(topic)", described), ("OffsetFetch", self.coordinator(NAME), "", group)
+        for api_name, broker, variant, fields in lookups:
+            self.send(api_name, broker, variant, **fields)
+            setting = {"name": "retention.ms", "value": str(time.time_ns() // 1000)}
+            self.send("IncrementalAlterConfigs", LEADER, "(again)", resources={**topic, "configs": setting})
+            time.sleep(RETRY_S)  # so that the brokers are done with the change
+            kind = f"{api_name} {variant}".strip()
+            self.times_ms[f"{kind} after a change"].append(self._exchange(broker, self.frames[kind])[1])
+
     def write_and_read(self) -> int:
         """Write a record and read it. Return its offset."""
         batch = record_batch.build([record_batch.Record(bytes(100), timestamp_ms=int(time.time() * 1000))])

@@ -23,7 +23,7 @@ import statistics
 import sys
 import time
 import uuid
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack
 
 from confluent_kafka import Consumer, Producer
@@ -43,6 +43,8 @@ ROUND_TRIPS = 2000
 WARM_UP_REPEATS = 4200
 PAUSE_S = 0.05
 """The time in which a cluster finishes the work that follows its responses, before the next measurement."""
+
+type Step = Callable[[Client], None]
 
 
 def whole_test(client: Client) -> None:
@@ -79,12 +81,15 @@ def send_all_requests(client: Client) -> None:
         step(client)
 
 
-def measure(clients: Sequence[Client], rounds: int, repeats: int = 10) -> None:
+STEPS = send_quick_requests, Client.look_up, Client.administer_topic, Client.delete_records, whole_test
+
+
+def measure(clients: Sequence[Client], steps: Sequence[Step], rounds: int, repeats: int = 10) -> None:
     """Replace each client's times with those of `rounds` new rounds."""
     for client in clients:
         client.times_ms.clear()
         client.repeats = repeats
-    for step in [send_quick_requests, Client.administer_topic, Client.delete_records, whole_test] * rounds:
+    for step in [*steps] * rounds:
         for client in clients:
             step(client)
             time.sleep(PAUSE_S)
@@ -126,7 +131,9 @@ def main(arguments: Sequence[str]) -> int:
     parser.add_argument("--topics", type=int, default=300, help="the other topics and groups of a full cluster")
     parser.add_argument("--rounds", type=int, default=21)
     parser.add_argument("--healthy", action="store_true", help="leave out the second table")
+    parser.add_argument("--lookups", action="store_true", help="only OffsetFetch and DescribeConfigs")
     options = parser.parse_args(arguments)
+    steps = [Client.look_up] if options.lookups else STEPS
     with ExitStack() as stack:
         clusters = {name: start_ours(name, stack) for name in ("new", "full")}
         clients = {name: Client(cluster.bootstrap(), stack) for name, cluster in clusters.items()}
@@ -135,12 +142,13 @@ def main(arguments: Sequence[str]) -> int:
             kafka = stack.enter_context(with_kraft(jvm=JVM, settings=SETTINGS))
             clients["Kafka"] = Client(kafka.bootstrap, stack)
             clients["Kafka"].fill(options.topics)
-            measure([clients["Kafka"]], options.rounds, repeats=WARM_UP_REPEATS // options.rounds)
+            repeats = WARM_UP_REPEATS * (4 if options.lookups else 1)  # a whole round sends each request more often
+            measure([clients["Kafka"]], steps, options.rounds, repeats // options.rounds)
         for rounds in 1, options.rounds:
-            measure([*clients.values()], rounds)
+            measure([*clients.values()], steps, rounds)
         bounds = lower_bounds(clusters["full"])
     print(*table(clients), "", sep="\n")
-    if not options.healthy:
+    if not (options.healthy or options.lookups):
         print(*requests_in_failures.table(send_all_requests, options.topics, min(options.rounds, 3)), "", sep="\n")
     print(*bounds, sep="\n")
     print(f"load average: {load.load_average():.1f}")
