@@ -7,6 +7,7 @@ usual compilers. The variable KAFKA_VERSION selects another version for KRaft mo
 import os
 import shlex
 import signal
+import socket
 import socketserver
 import subprocess
 import sys
@@ -78,13 +79,14 @@ class Kafka:
         return config
 
     def start(self, stack: ExitStack) -> None:
-        """Start the nodes, which `stack` kills, and wait until the metadata lists all brokers."""
+        """Start the nodes, which `stack` kills, and wait until all brokers are in the metadata and listen."""
         for process in self.nodes.values():
             process.start()
             stack.callback(process.kill)
         admin = AdminClient({"bootstrap.servers": self.bootstrap, "log_level": 0})
         deadline = time.monotonic() + READY_TIMEOUT_S
-        while _live(admin) < len(self.bootstrap.split(",")):
+        addresses = self.bootstrap.split(",")
+        while _live(admin) < len(addresses) or not all(map(_accepts, addresses)):
             for process in self.nodes.values():
                 if process.ended_within(LOOK_EVERY_S / len(self.nodes)) or time.monotonic() > deadline:
                     raise process.died("Apache Kafka was not ready in time")
@@ -188,6 +190,13 @@ def kafka(brokers: int) -> Iterator[tuple[str, list[int]]]:
     """Run Kafka 4 with its default heap, and yield its bootstrap servers and the pids of its brokers."""
     with with_kraft(count=brokers, jvm=JVM) as cluster:
         yield cluster.bootstrap, [broker.pid for broker in cluster.nodes.values()]
+
+
+def _accepts(address: str) -> bool:
+    """Return True if a broker has opened its port, which it does only after it appears in the metadata."""
+    host, _, port = address.rpartition(":")
+    with socket.socket() as probe:
+        return probe.connect_ex((host, int(port))) == 0
 
 
 def _live(admin: AdminClient) -> int:
