@@ -76,6 +76,15 @@ def _topics_of_other_consumers(trigger: LogEntry, history: ProgramHistory) -> se
     return topics - own_topics
 
 
+def _position_is_reset(point: Point, trigger: LogEntry, history: ProgramHistory) -> str | None:
+    """Match a consumer that does not retry a failed OffsetFetch, and looks for the start or end of the log instead."""
+    if point.request != "OffsetFetch" or not point.error:
+        return None
+    later = [*history.sent("OffsetFetch", trigger.t_ns), *history.sent("ListOffsets", trigger.t_ns)]
+    own = [entry for entry in later if entry.client_id == trigger.client_id]
+    return trigger.client_id if own and min(own, key=lambda entry: entry.arrived_ns).api == "ListOffsets" else None
+
+
 def _sequence_is_reused_after_abort(point: Point, trigger: LogEntry, history: ProgramHistory) -> str | None:
     """Match a producer that aborts after the fault, and then gives a new batch the sequence number of an old one."""
     aborts_ns = [end.asked_ns for end in history.sent("EndTxn", trigger.t_ns) if not end.commits]
@@ -209,6 +218,13 @@ _OFFSET_FETCH_HANG: Final = KnownBug(
     text="librdkafka reads nothing more after NOT_COORDINATOR at OffsetFetch, as its issue 5586 reports",
     shown_by=_offsets_are_never_fetched_again,
 )
+_OFFSET_RESET: Final = KnownBug(
+    library="aiokafka",
+    versions=((0, 15), (0, 15)),
+    symptom="lost",
+    text="aiokafka takes an error at OffsetFetch for a missing offset and applies auto_offset_reset, as on Kafka",
+    shown_by=_position_is_reset,
+)
 KNOWN_BUGS: Final = (
     _OFFSET_FETCH_HANG,
     KnownBug(
@@ -246,6 +262,8 @@ KNOWN_BUGS: Final = (
         _sequence_stays_out_of_order,
         is_proved_by_requests=True,
     ),
+    _OFFSET_RESET,
+    _OFFSET_RESET._replace(symptom="twice"),
     KnownBug(
         "aiokafka",
         ((0, 14), (0, 14)),

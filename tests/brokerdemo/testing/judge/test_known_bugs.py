@@ -83,6 +83,16 @@ def test_aiokafka_is_recognised_by_its_requests(clients, is_aiokafka, commits):
     assert bool(known_bug(clients.history, ["lost"], "")) is (is_aiokafka and commits)
 
 
+@pytest.mark.parametrize("later", [["ListOffsets", "OffsetFetch"], ["OffsetFetch", "ListOffsets"], []])
+def test_aiokafka_is_blamed_for_a_reset_only_if_it_has_not_asked_for_its_offsets_again(clients, later):
+    as_aiokafka(clients)
+    clients.trigger_fault("OffsetFetch:before:NOT_COORDINATOR")
+    for api in later:
+        clients.now_ms += 1
+        clients.ask(api)
+    assert ("auto_offset_reset" in known_bug(clients.history, ["lost"], "")) is (later[:1] == ["ListOffsets"])
+
+
 @pytest.mark.parametrize(("later_ms", "error", "is_known"), [(5000, 45, True), (100, 45, False), (5000, 0, False)])
 def test_aiokafka_is_blamed_only_while_the_program_keeps_meeting_a_gap_in_the_sequence(
     clients, later_ms, error, is_known
