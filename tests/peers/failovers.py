@@ -91,7 +91,7 @@ def apache_kafka() -> Iterator[Cluster]:
 
 
 @contextmanager
-def like_kafka() -> Iterator[Cluster]:
+def like_kafka(*more_options: str) -> Iterator[Cluster]:
     name = f"failovers-{os.getpid()}"
     commands = {
         "kill": ["kill", "--no-wait"],
@@ -107,7 +107,10 @@ def like_kafka() -> Iterator[Cluster]:
         return done.stdout
 
     options = f"--like-kafka --session-timeout {SESSION_TIMEOUT_MS}ms --set auto.leader.rebalance.enable=false"
-    call(*f"up -d --name {name} -n 3 --base-port auto --topic none --load 0 --wait {TIMEOUT_S}s {options}".split())
+    call(
+        *f"up -d --name {name} -n 3 --base-port auto --topic none --load 0 --wait {TIMEOUT_S}s {options}".split(),
+        *more_options,
+    )
     try:
 
         def apply(step: Step) -> None:

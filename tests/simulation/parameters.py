@@ -113,6 +113,7 @@ class Parameters:
             "leader.imbalance.check.interval.seconds": rng.choice((0, 1, 3)),
             "log.retention.check.interval.ms": rng.choice((500, 2000)),
             "log.segment.bytes": rng.choice((1500, 1500, 4000, 1 << 30)),
+            "offsets.commit.timeout.ms": rng.choice((300, 5000)),
             "offsets.topic.num.partitions": rng.randint(1, 2),
             "reassign.delay.ms": rng.choice((0, 1000, 10_000, -1)),
             "replica.lag.time.max.ms": rng.choice((800, 1500, 1500, 5000)),

@@ -39,7 +39,7 @@ READY_WAIT_S = 0.5
 RECHECK_S = 1.0
 # While the broker is fenced, an expired timer is postponed by this long.
 FENCED_PAUSE_MS = 100
-# How long a fenced coordinator waits for a write to be replicated, like Kafka's `offsets.commit.timeout.ms`.
+# How long a fenced coordinator waits for a write to be replicated.
 FENCED_WRITE_TIMEOUT_S = 5.0
 # Maps the result of a log append to the error code that Kafka clients expect from a coordinator.
 COORDINATOR_ERRORS: Mapping[ErrorCode, ErrorCode] = {

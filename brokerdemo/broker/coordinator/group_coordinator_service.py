@@ -5,7 +5,7 @@ A new coordinator restores the groups, with their members and generations, from 
 Kafka counterpart: GroupCoordinatorService.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 
@@ -13,7 +13,7 @@ import trio
 
 from brokerdemo.broker.ack_table import offsets_of
 from brokerdemo.broker.config.live_settings import LiveSettings
-from brokerdemo.broker.coordinator.coordinator_runtime import CoordinatorRuntime
+from brokerdemo.broker.coordinator.coordinator_runtime import COORDINATOR_ERRORS, CoordinatorRuntime
 from brokerdemo.broker.core.coordinator.group.classic_group import ClassicGroup, ClassicState
 from brokerdemo.broker.core.coordinator.group.consumer_state import GroupTiming
 from brokerdemo.broker.core.coordinator.group.group import Write
@@ -34,7 +34,11 @@ from brokerdemo.broker.core.coordinator.transaction import NO_PRODUCER, Producer
 from brokerdemo.broker.core.replication.partition import Acknowledge
 from brokerdemo.broker.metadata.metadata_cache import CurrentTopics, MetadataCache, TopicMetadata
 from brokerdemo.broker.replication.replica_manager import ReplicaManager
-from brokerdemo.broker.settings.definitions import OFFSETS_RETENTION_CHECK_INTERVAL_MS, OFFSETS_RETENTION_MINUTES
+from brokerdemo.broker.settings.definitions import (
+    OFFSETS_COMMIT_TIMEOUT_MS,
+    OFFSETS_RETENTION_CHECK_INTERVAL_MS,
+    OFFSETS_RETENTION_MINUTES,
+)
 from brokerdemo.broker.settings.group_timing import group_policy, group_timing
 from brokerdemo.broker.timers import Timers, monotonic_ms, wall_ms
 from brokerdemo.common.durations import NEVER_MS
@@ -92,6 +96,15 @@ class GroupCoordinatorService(CoordinatorRuntime[GroupMetadataManager]):
             group.stand_down(ErrorCode.NOT_COORDINATOR)
             self.process_outputs(state, group)
 
+    def when_ready(
+        self, name: str, serve: Callable[[GroupMetadataManager], None], reject: Callable[[ErrorCode], None]
+    ) -> None:
+        """Call `serve` with the shard for a member's request, or `reject` with an error code."""
+        if name:
+            super().when_ready(name, serve, reject)
+        else:
+            reject(ErrorCode.INVALID_GROUP_ID)
+
     # --- outputs of the state machines
 
     def process_outputs(self, shard: GroupMetadataManager, group: AnyGroup, *, may_convert: bool = True) -> None:
@@ -120,7 +133,8 @@ class GroupCoordinatorService(CoordinatorRuntime[GroupMetadataManager]):
         if may_convert and isinstance(group, MixedGroup) and group.is_classic:
             self.process_outputs(shard, shard.classic_group(group, monotonic_ms()))
             return
-        if group.is_idle and not group.is_stored and group.group_id not in shard.offsets:
+        is_blank = group.is_idle and not group.is_stored and group.group_id not in shard.offsets
+        if is_blank and not shard.unstable(group.group_id):
             shard.groups.pop(group.group_id, None)  # the client that requested a member id never joined
         if (due_ms := group.next_deadline_ms()) < NEVER_MS:
             self._watch_time(shard, group.group_id, due_ms)
@@ -206,6 +220,7 @@ class GroupCoordinatorService(CoordinatorRuntime[GroupMetadataManager]):
         if producer == NO_PRODUCER:
             self._change_offsets(shard, [*offsets], note_and_acknowledge)
         else:
+            shard.group(offsets[0][0].group)  # so that the pending offsets can be deleted
             self._write(shard, records_of(offsets, wall_ms()), note_and_acknowledge, producer)
 
     def end_transaction(
@@ -252,8 +267,12 @@ class GroupCoordinatorService(CoordinatorRuntime[GroupMetadataManager]):
     def _write(
         self, shard: GroupMetadataManager, records: list[Record], done: Acknowledge, producer: Producer = NO_PRODUCER
     ) -> None:
-        """Append records. Once they are committed, apply the offset changes up to them, and call `done`."""
+        """Append records. Once they are committed, apply the offset changes up to them, and call `done`.
+
+        After `offsets.commit.timeout.ms`, `done` gets an error instead. The records still take effect later.
+        """
         log_offset = self._log_end_offset(shard)
+        done = self._with_timeout(done)
 
         def stored(error: ErrorCode) -> None:
             if error is ErrorCode.NONE:
@@ -261,6 +280,38 @@ class GroupCoordinatorService(CoordinatorRuntime[GroupMetadataManager]):
             done(error)
 
         self._append(shard, records, stored, producer=producer)
+
+    def after_writes(self, shard: GroupMetadataManager, done: Acknowledge) -> None:
+        """Call `done` when a request that has written nothing may be answered, or with the error of its wait.
+
+        That is at once, except with `--like-kafka`: Kafka first waits until the shard's earlier writes are committed.
+        """
+        replica = self._replicas.replicas.get((OFFSETS_TOPIC, shard.number))
+        if self._metadata.takes_shortcuts:
+            done(ErrorCode.NONE)
+        elif replica is None or self._log_of(shard) is None:
+            done(ErrorCode.NOT_COORDINATOR)
+        elif replica.partition.high_watermark >= replica.log.log_end_offset:
+            done(ErrorCode.NONE)
+        else:
+            in_time = self._with_timeout(done)
+            self._replicas.when_committed(replica, lambda error: in_time(COORDINATOR_ERRORS[error]))
+
+    def _with_timeout(self, done: Acknowledge) -> Acknowledge:
+        """Return a callback that calls `done`, unless `offsets.commit.timeout.ms` has passed and `done` has failed."""
+        waiting = [done]
+
+        def finish(error: ErrorCode) -> None:
+            timer.cancel()
+            if waiting:
+                waiting.pop()(error)
+
+        def time_out() -> None:
+            finish(ErrorCode.NOT_COORDINATOR if self._replicas.is_fenced() else ErrorCode.COORDINATOR_NOT_AVAILABLE)
+
+        timeout_s = self._live.present.get(OFFSETS_COMMIT_TIMEOUT_MS) / 1000
+        timer = self._timers.call_at(trio.current_time() + timeout_s, time_out)
+        return finish
 
     def _log_end_offset(self, shard: GroupMetadataManager) -> int:
         """Return the log offset of the shard's next record, or -1 if this broker no longer has the partition."""
@@ -273,7 +324,7 @@ class GroupCoordinatorService(CoordinatorRuntime[GroupMetadataManager]):
             before_ms = wall_ms() - self._live.present.get(OFFSETS_RETENTION_MINUTES) * 60_000
             for shard in self.shards:
                 if shard.loaded:
-                    self._forget(shard, keys_of_expired_groups(shard, before_ms))
+                    self._forget(shard, keys_of_expired_groups(shard, before_ms, wall_ms()))
                     # Offsets can outlive a topic that was deleted during a transaction or without a coordinator.
                     lost = {key.topic for key in keys_of_offsets(shard, self.is_lost)}
                     if lost and await self.topics.learn(lost):

@@ -10,7 +10,8 @@ No record that was written with acks=1 is lost, even if the controller does not 
 3. From the ISRs of the remaining partitions, it removes the followers that still lack any. If that leaves no follower,
    the partition waits for this broker's return.
 
-With `--like-kafka`, the controller elects other leaders at once, and the first and the last step are left out.
+With `--like-kafka`, the controller elects other leaders at once, and the first and the last step are left out. A
+broker that has led any partition then keeps responding for as long as Kafka's does, unless all brokers are stopping.
 
 Kafka counterpart: KafkaServer.controlledShutdown.
 """
@@ -64,14 +65,13 @@ async def _ask_for_elections(zk: coordination.Client, replicas: ReplicaManager) 
                 # Brokers that are also stopping cannot take over.
                 stopping = {znodes.parse_id(name) for name in await zk.children(znodes.STOPPING)}
                 handed_over = await replicas.metadata.until(partial(_leads_alone, replicas, stopping), HAND_OVER_LOOK_S)
-            if replicas.leads == led:
-                return
-            if replicas.metadata.takes_shortcuts:
-                # A client that only sees its connection close may take a second to look for the new leader.
-                await replicas.metadata.until(partial(_all_are_stopping, replicas, stopping), TELL_CLIENTS_S)
-            else:
+            all_are_stopping = partial(_all_are_stopping, replicas, stopping)
+            if not replicas.metadata.takes_shortcuts:
                 timeout.deadline += SHUTDOWN_DELAY_S
-                await trio.sleep(SHUTDOWN_DELAY_S)
+                await replicas.metadata.until(all_are_stopping, SHUTDOWN_DELAY_S)
+            elif replicas.leads != led:
+                # A client that only sees its connection close may take a second to look for the new leader.
+                await replicas.metadata.until(all_are_stopping, TELL_CLIENTS_S)
         except coordination.CoordinationError as error:
             replicas.channel.log("info", "hand_over_given_up", reason=str(error))
 

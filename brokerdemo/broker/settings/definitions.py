@@ -279,6 +279,12 @@ GROUP_MIGRATION_POLICY = _define_for_cluster(
     "Whether a group with members may change to the consumer protocol (upgrade), and back (downgrade).",
 )
 # Kafka's default is ten minutes.
+OFFSETS_COMMIT_TIMEOUT_MS = _define_for_cluster(
+    "offsets.commit.timeout.ms",
+    5000,
+    integer(1, INT32_MAX),
+    "How long a request to a group's coordinator waits for the followers, before it gets COORDINATOR_NOT_AVAILABLE.",
+)
 OFFSETS_RETENTION_CHECK_INTERVAL_MS = _define_for_cluster(
     "offsets.retention.check.interval.ms",
     60_000,
@@ -602,7 +608,6 @@ _TUNING = {
     "num.network.threads": 3,
     "num.recovery.threads.per.data.dir": 1,
     "num.replica.fetchers": 1,
-    "offsets.commit.timeout.ms": 5000,
     "queued.max.requests": 500,
     "replica.fetch.max.bytes": 1 << 20,
     "replica.high.watermark.checkpoint.interval.ms": 5000,

@@ -49,7 +49,6 @@ _BOUNDED: dict[str, tuple[float, float, str]] = {
     "log.initial.task.delay.ms": (0, 30_000, "retention begins after log.retention.check.interval.ms"),
     "max.request.partition.size.limit": (2000, math.inf, "a description of topics is not split at this size"),
     "offsets.commit.required.acks": (-1, -1, "a commit waits for the whole ISR"),
-    "offsets.commit.timeout.ms": (5000, math.inf, "a commit waits for the whole ISR"),
     "replica.fetch.backoff.ms": (0, 1000, "followers fetch each record at once"),
     "replica.fetch.min.bytes": (0, 1, "followers fetch each record at once"),
     "segment.index.bytes": (10 << 20, math.inf, "a full index starts no new segment"),

@@ -17,6 +17,7 @@ from .reading import fetch
 # A static member gets the last two while its previous process, or a delayed request of its own, holds its instance id.
 LOST_MEMBERSHIP = (
     ErrorCode.UNKNOWN_MEMBER_ID,
+    ErrorCode.GROUP_ID_NOT_FOUND,
     ErrorCode.FENCED_MEMBER_EPOCH,
     ErrorCode.FENCED_INSTANCE_ID,
     ErrorCode.UNRELEASED_INSTANCE_ID,
@@ -207,8 +208,7 @@ async def _commit(member: Member, number: int, position: int) -> None:
     acknowledge = member.ledger.begin_commit(member.group, Leader(member.topic, number), position)
     lost_responses = member.client.lost_responses
     request = commit_request(member.group, Leader(member.topic, number), position, member.generation, member.member_id)
-    accept = (*GROUP_ERRORS, ErrorCode.GROUP_ID_NOT_FOUND)
-    response = await member.client.call(member.coordinator, offsets.OFFSET_COMMIT, request, accept=accept)
+    response = await member.client.call(member.coordinator, offsets.OFFSET_COMMIT, request, accept=GROUP_ERRORS)
     if member.client.lost_responses > lost_responses:
         member.ledger.begin_commit(member.group, Leader(member.topic, number), position)  # it may still arrive
     if response.topics[0].partitions[0].error_code:

@@ -17,7 +17,7 @@ from brokerdemo.broker.serving.connection import PendingResponse, handles
 from brokerdemo.broker.serving.kafka_apis import ELECTION_WAIT_S, KafkaApis
 from brokerdemo.broker.serving.request_handlers.topics import create_internal_topic
 from brokerdemo.broker.settings.definitions import AUTO_CREATE_TOPICS_WAIT, GROUP_INITIAL_REBALANCE_DELAY_MS
-from brokerdemo.broker.settings.group_timing import allows_session_timeout
+from brokerdemo.broker.settings.group_timing import allows_session_timeout, group_policy
 from brokerdemo.broker.timers import monotonic_ms
 from brokerdemo.common.internal_topics import OFFSETS_TOPIC, TRANSACTIONS_TOPIC
 from brokerdemo.kafka.api.group_membership import (
@@ -31,12 +31,14 @@ from brokerdemo.kafka.api.group_membership import (
     SYNC_GROUP,
     TRANSACTION,
     ConsumerGroupHeartbeatRequest,
+    ConsumerGroupHeartbeatResponse,
     Coordinator,
     FindCoordinatorRequest,
     FindCoordinatorResponse,
     HeartbeatRequest,
     HeartbeatResponse,
     JoinGroupRequest,
+    JoinGroupResponse,
     LeaveGroupRequest,
     LeaveGroupResponse,
     MemberResponse,
@@ -46,6 +48,7 @@ from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.server_connection import Request
 
 MEMBERS_LISTED_SINCE = 3  # version of LeaveGroup
+NULL_PROTOCOL_SINCE = 7  # version of JoinGroup
 TOPIC_BY_KEY_TYPE = {GROUP: OFFSETS_TOPIC, TRANSACTION: TRANSACTIONS_TOPIC}
 
 
@@ -111,9 +114,6 @@ def join_group(apis: KafkaApis, request: Request[JoinGroupRequest], pending: Pen
     body = request.body
 
     def join(shard: GroupMetadataManager) -> None:
-        if not allows_session_timeout(apis.live.present, body.session_timeout_ms):
-            reject(ErrorCode.INVALID_SESSION_TIMEOUT)
-            return
         # A join with an unknown member id must not create a group.
         group = shard.known_group(body.group_id) if body.member_id else shard.group(body.group_id)
         if isinstance(group, MixedGroup) and not group.members:
@@ -125,18 +125,22 @@ def join_group(apis: KafkaApis, request: Request[JoinGroupRequest], pending: Pen
             client_id,
             f"/{pending.client_host}",
             f"{body.group_instance_id or client_id}-{uuid.uuid4()}",
-            pending.answer,
+            respond,
         )
         group.join(asked, monotonic_ms(), apis.live.present.get(GROUP_INITIAL_REBALANCE_DELAY_MS))
         apis.groups.process_outputs(shard, group)
 
-    def reject(error: ErrorCode) -> None:
-        pending.answer(rejected_join(body.member_id, error))
+    def respond(response: JoinGroupResponse) -> None:
+        if response.error_code and request.version >= NULL_PROTOCOL_SINCE:
+            response.protocol_name = None
+        pending.answer(response)
 
-    if body.group_id:
-        apis.groups.when_ready(body.group_id, join, reject)
+    if not body.group_id:
+        respond(rejected_join(body.member_id, ErrorCode.INVALID_GROUP_ID))
+    elif not allows_session_timeout(apis.live.present, body.session_timeout_ms):
+        respond(rejected_join(body.member_id, ErrorCode.INVALID_SESSION_TIMEOUT))
     else:
-        reject(ErrorCode.INVALID_GROUP_ID)
+        apis.groups.when_ready(body.group_id, join, lambda error: respond(rejected_join("", error)))
 
 
 @handles(SYNC_GROUP)
@@ -169,7 +173,9 @@ def heartbeat(apis: KafkaApis, request: Request[HeartbeatRequest], pending: Pend
         error = shard.known_group(body.group_id).heartbeat(body, monotonic_ms())
         if error in (ErrorCode.NONE, ErrorCode.REBALANCE_IN_PROGRESS):
             apis.groups.member_served(shard, body.group_id)
-        answer(error)
+            apis.groups.after_writes(shard, lambda failure: answer(failure or error))
+        else:
+            answer(error)
 
     def reject(error: ErrorCode) -> None:
         # Clients treat this error of a Heartbeat as fatal, so Kafka reports success. A loading group cannot rebalance.
@@ -185,20 +191,23 @@ def leave_group(apis: KafkaApis, request: Request[LeaveGroupRequest], pending: P
     body = request.body
 
     def leave(shard: GroupMetadataManager) -> None:
-        group = shard.known_group(body.group_id)
+        group, is_single = shard.known_group(body.group_id), request.version < MEMBERS_LISTED_SINCE
         members = [
             MemberResponse(
                 member_id=identity.member_id,
                 group_instance_id=identity.group_instance_id,
                 error_code=group.leave(identity, monotonic_ms()),
             )
-            for identity in body.all_members
+            for identity in (body.all_members if is_single else body.members)
         ]
-        before = request.version < MEMBERS_LISTED_SINCE
-        pending.answer(LeaveGroupResponse(error_code=members[0].error_code if before else 0, members=members))
+        response = LeaveGroupResponse(error_code=members[0].error_code if is_single else 0, members=members)
         apis.groups.process_outputs(shard, group)
+        apis.groups.after_writes(shard, lambda error: reject(error) if error else pending.answer(response))
 
-    apis.groups.when_ready(body.group_id, leave, lambda error: pending.answer(LeaveGroupResponse(error_code=error)))
+    def reject(error: ErrorCode) -> None:
+        pending.answer(LeaveGroupResponse(error_code=error))
+
+    apis.groups.when_ready(body.group_id, leave, reject)
 
 
 @handles(CONSUMER_GROUP_HEARTBEAT)
@@ -209,17 +218,22 @@ def consumer_group_heartbeat(
     body = request.body
 
     def beat(shard: GroupMetadataManager) -> None:
+        def respond(response: ConsumerGroupHeartbeatResponse) -> None:
+            if response.error_code:
+                pending.answer(response)
+            else:
+                apis.groups.after_writes(shard, lambda error: reject(error) if error else pending.answer(response))
+
         before = shard.groups.get(body.group_id)
         try:
-            check_heartbeat(body, request.version)
-            shard.context.policy.check(body)
             group = shard.consumer_group(body.group_id, monotonic_ms(), joins=body.member_epoch == JOIN)
         except KafkaError as error:
-            pending.answer(rejected_heartbeat(error.code, str(error)))
+            is_fatal = error.code is ErrorCode.UNKNOWN_MEMBER_ID and not apis.metadata.takes_shortcuts
+            reject(ErrorCode.GROUP_ID_NOT_FOUND if is_fatal else error.code, str(error))
             return
         if not body.member_id:
             body.member_id = str(uuid.uuid4())  # before version 1, the coordinator chooses it
-        asked = ConsumerHeartbeat(body, request.client_id or "", f"/{pending.client_host}", pending.answer)
+        asked = ConsumerHeartbeat(body, request.client_id or "", f"/{pending.client_host}", respond)
         group.consumer_heartbeat(asked, monotonic_ms())
         if body.member_id in group.members:
             apis.groups.member_served(shard, body.group_id)
@@ -227,4 +241,13 @@ def consumer_group_heartbeat(
             apis.groups.process_outputs(shard, before)  # its members are told to join again
         apis.groups.process_outputs(shard, group)
 
-    apis.groups.when_ready(body.group_id, beat, lambda error: pending.answer(rejected_heartbeat(error)))
+    def reject(error: ErrorCode, message: str | None = None) -> None:
+        pending.answer(rejected_heartbeat(error, message))
+
+    try:
+        check_heartbeat(body, request.version)
+        group_policy(apis.live.present).check(body)
+    except KafkaError as error:
+        reject(error.code, str(error))
+    else:
+        apis.groups.when_ready(body.group_id, beat, reject)

@@ -2,10 +2,12 @@
 
 from collections.abc import Awaitable
 from functools import partial
+from itertools import groupby
+from operator import itemgetter
 
 from brokerdemo.broker.coordinator.coordinator_runtime import outcome
 from brokerdemo.broker.core.coordinator.group.classic_group import ClassicGroup
-from brokerdemo.broker.core.coordinator.group.group_metadata_manager import GroupMetadataManager
+from brokerdemo.broker.core.coordinator.group.group_metadata_manager import AnyGroup, GroupMetadataManager
 from brokerdemo.broker.core.coordinator.group.records import Key, OffsetKey, OffsetValue
 from brokerdemo.broker.core.coordinator.transaction import NO_PRODUCER, Producer
 from brokerdemo.broker.core.replication.leader_epochs import NO_EPOCH
@@ -38,6 +40,8 @@ from brokerdemo.kafka.server_connection import Request
 
 METADATA_LENGTH_MAX = 4096
 MEMBER_EPOCHS_SINCE = 9  # version of OffsetCommit
+GROUP_ERROR_SINCE = 2  # version of OffsetFetch
+NO_RETENTION_TIME = -1
 
 type AnyCommit = OffsetCommitRequest | TxnOffsetCommitRequest
 
@@ -67,7 +71,7 @@ def txn_offset_commit(
     producer = Producer(body.producer_id, body.producer_epoch)
 
     async def commit() -> None:
-        error = await _learn_topics(apis, body)
+        error = await _learn_topics(apis, body) if body.group_id else ErrorCode.INVALID_GROUP_ID
         where = apis.groups.partition_of(body.group_id)
         if error is ErrorCode.NONE and where is not None and not apis.verifier.is_open(producer, where):
             error = await apis.verifier.verify(request, producer, {where})
@@ -122,6 +126,7 @@ def _commit(
     if error is ErrorCode.NONE:
         error = shard if isinstance(shard, ErrorCode) else _group_error(apis, shard, request)
     now_ms = wall_ms()
+    retention_ms = body.retention_time_ms if isinstance(body, OffsetCommitRequest) else NO_RETENTION_TIME
     topics: list[TopicOutcome] = []
     stored: list[PartitionOutcome] = []
     offsets: list[tuple[Key, OffsetValue]] = []
@@ -141,6 +146,7 @@ def _commit(
                     metadata=asked.committed_metadata or "",
                     commit_timestamp_ms=now_ms,
                     topic_id=known.topic_id,
+                    expiry_ms=None if retention_ms == NO_RETENTION_TIME else now_ms + retention_ms,
                 )
                 offsets.append(
                     (OffsetKey(group=body.group_id, topic=topic.name, partition=asked.partition_index), value)
@@ -168,13 +174,22 @@ def _group_error(apis: KafkaApis, shard: GroupMetadataManager, request: Request)
         for asked in topic.partitions
         if asked.partition_index in apis.metadata.partitions_of(topic.name)
     ]
-    if request.api is TXN_OFFSET_COMMIT:
-        return group.txn_commit_error(body.member_id, body.group_instance_id, body.generation_id, partitions)
-    epoch = body.generation_id_or_member_epoch
+    is_transactional = request.api is TXN_OFFSET_COMMIT
+    has_member_epoch = not is_transactional and request.version >= MEMBER_EPOCHS_SINCE
+    epoch = body.generation_id if is_transactional else body.generation_id_or_member_epoch
     if epoch >= 0 and body.group_id not in shard.groups:
-        return ErrorCode.GROUP_ID_NOT_FOUND if request.version >= MEMBER_EPOCHS_SINCE else ErrorCode.ILLEGAL_GENERATION
+        return ErrorCode.GROUP_ID_NOT_FOUND if has_member_epoch else ErrorCode.ILLEGAL_GENERATION
+    if is_transactional:
+        return group.txn_commit_error(body.member_id, body.group_instance_id, epoch, partitions)
+    if not has_member_epoch and _uses_consumer_protocol(group, body.member_id):
+        return ErrorCode.UNSUPPORTED_VERSION
     # A client that does not use group membership creates the group with its first commit.
     return group.commit_error(body.member_id, body.group_instance_id, epoch, monotonic_ms(), partitions)
+
+
+def _uses_consumer_protocol(group: AnyGroup, member_id: str) -> bool:
+    is_mixed = not isinstance(group, ClassicGroup)
+    return is_mixed and member_id in group.members and group.members[member_id].classic is None
 
 
 def _offset_error(
@@ -203,7 +218,7 @@ def _may_have_read_deleted_topic(apis: KafkaApis, body: AnyCommit, name: str) ->
         return False
     group = shard.known_group(body.group_id)
     if not isinstance(group, ClassicGroup):
-        return body.member_id in group.members and group.members[body.member_id].classic is None
+        return _uses_consumer_protocol(group, body.member_id)
     if group.changed_ms > apis.metadata.deleted_ms[name]:
         return False
     group.prepare_rebalance(monotonic_ms())
@@ -217,22 +232,35 @@ async def offset_fetch(apis: KafkaApis, request: Request[OffsetFetchRequest], pe
 
     With `require_stable`, a partition whose offset is part of an open transaction gets UNSTABLE_OFFSET_COMMIT, and the
     consumer retries (KIP-447).
+
+    A group's error is repeated in each partition, because aiokafka takes a response without partitions for "nothing is
+    committed", and resets its position. With `--like-kafka`, the errors that Kafka has too come without partitions.
     """
     groups: list[OffsetFetchRequestGroup] = request.body.all_groups
     names: set[str] = set()
+    timed_out: set[str] = set()
     for group in groups:
         shard = await apis.groups.ready(group.group_id)
         if not isinstance(shard, ErrorCode):
+            if request.body.require_stable and await outcome(partial(apis.groups.after_writes, shard)):
+                timed_out.add(group.group_id)
             names.update(topic for topic, _ in _requested_offsets(shard, group))
     if not names and not apis.metadata.takes_shortcuts:
         # A fenced broker serves too, and its successor may have the group's first offsets. Any lookup fails without a
         # session, so that the consumer retries instead of starting over.
         names.add(OFFSETS_TOPIC)
     known = await apis.groups.topics.learn(names)
-    results = [
-        _fetch(apis, group, _shard_after_lookup(apis, group, names) if known else apis.groups.not_ready(), request)
-        for group in groups
-    ]
+    results = []
+    for group in groups:
+        # Clients do not expect COORDINATOR_NOT_AVAILABLE here, so Kafka reports a timeout as NOT_COORDINATOR.
+        shard = ErrorCode.NOT_COORDINATOR if group.group_id in timed_out else apis.groups.now(group.group_id)
+        is_rejected = isinstance(shard, ErrorCode)
+        if not is_rejected:
+            shard = _shard_after_lookup(apis, group, names) if known else apis.groups.not_ready()
+        results.append(result := _fetch(apis, group, shard, request))
+        is_error_of_kafka = result.error_code and (is_rejected or not isinstance(shard, ErrorCode))
+        if is_error_of_kafka and request.version >= GROUP_ERROR_SINCE and not apis.metadata.takes_shortcuts:
+            result.topics = []
     pending.answer(OffsetFetchResponse.of(results))
 
 
@@ -262,10 +290,7 @@ def _shard_after_lookup(
 def _fetch(
     apis: KafkaApis, group: OffsetFetchRequestGroup, shard: GroupMetadataManager | ErrorCode, request: Request
 ) -> OffsetFetchResponseGroup:
-    """Return one group's committed offsets.
-
-    A group error is repeated per partition, since aiokafka reads only those.
-    """
+    """Return one group's committed offsets, or its error for the group and for each partition."""
     stored, unstable = {}, set()
     if isinstance(shard, ErrorCode):
         error = shard
@@ -274,12 +299,9 @@ def _fetch(
         stored = {(t, p): offset for (t, p), offset in offsets.items() if not apis.groups.is_lost(t, offset)}
         unstable = shard.unstable(group.group_id) if request.body.require_stable else set()
         error = shard.known_group(group.group_id).fetch_error(group.member_id, group.member_epoch)
-    wanted: dict[str, list[int]] = {}
-    if group.topics is not None:
-        wanted = {topic.name: topic.partition_indexes for topic in group.topics}
-    elif error is ErrorCode.NONE:
-        for topic, partition in stored:
-            wanted.setdefault(topic, []).append(partition)
+    wanted = [(topic.name, topic.partition_indexes) for topic in group.topics or ()]
+    if group.topics is None and error is ErrorCode.NONE:
+        wanted = [(name, [number for _, number in keys]) for name, keys in groupby(sorted(stored), itemgetter(0))]
 
     def fetch(topic: str, partition: int) -> OffsetFetchResponsePartition:
         result = OffsetFetchResponsePartition(partition_index=partition, error_code=error)
@@ -297,7 +319,7 @@ def _fetch(
 
     topics = [
         OffsetFetchResponseTopic(name=name, partitions=[fetch(name, number) for number in numbers])
-        for name, numbers in wanted.items()
+        for name, numbers in wanted
     ]
     return OffsetFetchResponseGroup(group_id=group.group_id, topics=topics, error_code=error)
 
@@ -306,7 +328,7 @@ def _fetch(
 async def offset_delete(apis: KafkaApis, request: Request[OffsetDeleteRequest], pending: PendingResponse) -> None:
     """Delete a group's offsets for topics that no member subscribes to. The group is kept even if it is empty."""
     body = request.body
-    shard = await apis.groups.ready(body.group_id)
+    shard = await apis.groups.ready(body.group_id) if body.group_id else ErrorCode.INVALID_GROUP_ID
     error, read = ErrorCode.NONE, set[str]()
     if isinstance(shard, ErrorCode):
         error = shard
@@ -320,13 +342,15 @@ async def offset_delete(apis: KafkaApis, request: Request[OffsetDeleteRequest], 
             OffsetKey(group=body.group_id, topic=topic.name, partition=asked.partition_index)
             for topic in body.topics
             for asked in topic.partitions
-            if topic.name not in read
+            if topic.name not in read and asked.partition_index in apis.metadata.partitions_of(topic.name)
         ]
         if keys:
             error = await outcome(partial(apis.groups.remove, shard, keys))
 
     def result(topic: str, partition: int) -> PartitionOutcome:
         error = ErrorCode.GROUP_SUBSCRIBED_TO_TOPIC if topic in read else ErrorCode.NONE
+        if partition not in apis.metadata.partitions_of(topic):
+            error = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
         return PartitionOutcome(partition_index=partition, error_code=error)
 
     topics = [

@@ -41,7 +41,7 @@ def list_groups(apis: KafkaApis, request: Request[ListGroupsRequest], pending: P
     if not all(shard.loaded for shard in shards):
         pending.answer(ListGroupsResponse(error_code=ErrorCode.COORDINATOR_LOAD_IN_PROGRESS, groups=[]))
         return
-    states = {state.lower() for state in request.body.states_filter}
+    states = {state.strip().lower() for state in request.body.states_filter}
     types = {type_.lower() for type_ in request.body.types_filter}
     groups = [
         ListedGroup(
@@ -80,15 +80,15 @@ async def consumer_group_describe(
 async def _describe(apis: KafkaApis, request: Request, name: str, described: Any) -> Any:
     """Describe a group. If none of the request's protocol has this name, return the placeholder `described`."""
     protocol = ClassicGroup if request.api is DESCRIBE_GROUPS else MixedGroup
-    shard = await apis.groups.ready(name)
+    shard = await apis.groups.ready(name) if name or protocol is ClassicGroup else ErrorCode.INVALID_GROUP_ID
     if isinstance(shard, ErrorCode):
-        described.error_code = shard
+        described.error_code, described.group_state = shard, ""
     elif isinstance(group := shard.groups.get(name), protocol):
         described = group.describe()
     elif protocol is MixedGroup or request.version >= NOT_FOUND_SINCE:
         described.error_code = ErrorCode.GROUP_ID_NOT_FOUND
         described.error_message = f"there is no group {name} of the {protocol.type_name} protocol"
-    if request.body.include_authorized_operations:
+    if request.body.include_authorized_operations and not described.error_code:
         described.authorized_operations = ON_GROUP
     return described
 
@@ -97,7 +97,7 @@ async def _describe(apis: KafkaApis, request: Request, name: str, described: Any
 async def delete_groups(apis: KafkaApis, request: Request[DeleteGroupsRequest], pending: PendingResponse) -> None:
     """Delete empty groups and their offsets."""
     results = []
-    for name in request.body.groups_names:
+    for name in dict.fromkeys(request.body.groups_names):
         shard = await apis.groups.ready(name)
         if isinstance(shard, ErrorCode):
             error = shard

@@ -52,6 +52,7 @@ from brokerdemo.kafka.client.connection import Connection
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.record_batch import Record, build
 from tests.brokerdemo.broker.conftest import PATIENCE_S, Cluster
+from tests.peers import group_requests as requests
 
 LIKE_KAFKA = {"like_kafka": True, "session_timeout_ms": 30_000}
 ANSWERED_WITHIN_S = 10  # before the session of a dead broker ends
@@ -237,6 +238,23 @@ async def test_a_fenced_coordinator_rejects_writes_that_are_not_replicated(clust
     assert (await client.ask(INIT_PRODUCER_ID, request)).error_code == ErrorCode.NOT_COORDINATOR
 
 
+async def test_requests_of_groups_time_out_while_a_follower_is_dead(cluster: Cluster, client: Client) -> None:
+    await change_config(cluster.zk, znodes.CONFIG_CLUSTER, lambda _: {"offsets.commit.timeout.ms": 50})
+    await kill_second_broker(cluster, {"orders": (1, 2), OFFSETS_TOPIC: (1, 2)})
+    assert await client.commit(leader_epoch=0) == ErrorCode.COORDINATOR_NOT_AVAILABLE
+    member = (await client.ask(*requests.join("other"), 3)).member_id
+    for request in (requests.heartbeat, requests.sync, requests.leave):
+        assert (await client.ask(*request("other", member))).error_code == ErrorCode.COORDINATOR_NOT_AVAILABLE
+    assert (await client.ask(*requests.consumer_heartbeat("third"))).error_code == ErrorCode.COORDINATOR_NOT_AVAILABLE
+    stable = await client.ask(*requests.fetch("shop", stable=True), 7)
+    assert (stable.error_code, stable.topics) == (ErrorCode.NOT_COORDINATOR, [])
+    assert (await client.ask(*requests.fetch("shop"), 7)).topics[0].partitions[0].committed_offset == -1
+
+    await cluster.zk.delete(znodes.worker_path(2))  # the ISR shrinks, which commits the offset after all
+    await until(lambda: "shop" in client.broker._apis.groups.shards[0].offsets)
+    assert (await client.ask(*requests.fetch("shop"), 7)).topics[0].partitions[0].committed_offset == 1
+
+
 async def test_the_next_request_does_not_end_the_wait_of_a_fetch(cluster: Cluster, client: Client) -> None:
     await cluster.topic("orders", (1,))
     topic = FetchTopic(topic="orders", partitions=[FetchPartition(partition=0, fetch_offset=0, partition_max_bytes=99)])
@@ -269,6 +287,16 @@ async def test_how_long_a_stopping_broker_stays(autojump_clock, takes_shortcuts,
 
     await hand_over(Mock(create=elect, children=AsyncMock(return_value=stopping)), replicas)
     assert trio.current_time() == pytest.approx(1 + stays_s)
+
+
+@pytest.mark.parametrize(("takes_shortcuts", "stays_s"), [(True, 0), (False, 2)])
+async def test_how_long_a_broker_stays_that_can_hand_nothing_over(autojump_clock, takes_shortcuts, stays_s) -> None:
+    replicas = Mock(broker_id=1, leads=[("orders", 0)], metadata=MetadataCache(takes_shortcuts=takes_shortcuts))
+    replicas.replicas, replicas.lacking_unreplicated = {("orders", 0): Mock(partition=Mock(isr=(1,)))}, set
+    for broker_id in (1, 2):
+        replicas.metadata.put_broker(broker_id, Mock())
+    await hand_over(AsyncMock(children=AsyncMock(return_value=["1"])), replicas)
+    assert trio.current_time() == pytest.approx(stays_s)
 
 
 async def test_the_fault_expire_retries_until_the_markers_are_written(autojump_clock) -> None:

@@ -152,15 +152,13 @@ class ClassicGroup(Group[ClassicMember]):
     def _join_error(self, request: JoinGroupRequest) -> ErrorCode:
         if request.session_timeout_ms <= 0:
             return ErrorCode.INVALID_SESSION_TIMEOUT
-        if request.member_id and request.member_id not in self.pending:
-            error = self.member_error(request.member_id, request.group_instance_id)
-            if error is not ErrorCode.NONE:
-                return error
         names = {protocol.name for protocol in request.protocols}
         if not request.protocol_type or not names:
             return ErrorCode.INCONSISTENT_GROUP_PROTOCOL
         if self.members and (request.protocol_type != self.protocol_type or not names & self._common_protocols()):
             return ErrorCode.INCONSISTENT_GROUP_PROTOCOL
+        if request.member_id and request.member_id not in self.pending:
+            return self.member_error(request.member_id, request.group_instance_id)
         return ErrorCode.NONE
 
     def _common_protocols(self) -> set[str]:

@@ -225,7 +225,7 @@ class ConsumerGroup(ConsumerState):
 
         An admin client sends no member id and always may.
         """
-        if epoch < 0 and not member_id:
+        if epoch < 0 and member_id is None:
             return ErrorCode.NONE
         return self._epoch_error(member_id or "", epoch)
 
@@ -327,7 +327,7 @@ class ConsumerGroup(ConsumerState):
                 client_id=member.client_id,
                 client_host=member.client_host,
                 subscribed_topic_names=list(member.topics),
-                subscribed_topic_regex=member.regex or None,
+                subscribed_topic_regex=member.regex,
                 assignment=parts(member.owned),
                 target_assignment=parts(self.targets.get(member.member_id, NO_PARTITIONS)),
                 member_type=CONSUMER if member.classic is None else CLASSIC,

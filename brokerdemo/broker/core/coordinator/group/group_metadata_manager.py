@@ -57,6 +57,8 @@ class GroupMetadataManager(StoredState):
                 groups.setdefault(key.group, []).append((key, value, record.timestamp_ms))
         for group_id, records in groups.items():
             self.groups[group_id] = self._load_group(group_id, records, now_ms)
+        for key in self._transactional_keys():
+            self.group(key.group)
         self.unheard = {group_id for group_id, group in self.groups.items() if group.members}
         return unreadable
 
@@ -109,7 +111,7 @@ class GroupMetadataManager(StoredState):
 
         Otherwise raise `KafkaError` with UNKNOWN_MEMBER_ID if there is no such group of that protocol, so that the
         member rejoins. Its group may have been lost in a power cut, or converted or deleted while it was paused. Kafka
-        responds with GROUP_ID_NOT_FOUND, which is fatal for librdkafka.
+        responds with GROUP_ID_NOT_FOUND, which is fatal for librdkafka, and so does `--like-kafka`.
         """
         group = self.groups.get(group_id)
         if isinstance(group, MixedGroup):

@@ -19,6 +19,8 @@ from brokerdemo.kafka.schema import LATEST, Int8, Int32, Int64, Uuid, message, s
 TOPIC_ID = "topic.id"
 # Another such header, for `GroupValue.last_epoch`.
 LAST_EPOCH = "last.epoch"
+# And one for `OffsetValue.expiry_ms`, for which Kafka falls back to version 1 of the value.
+EXPIRY = "expire.timestamp"
 IN_NO_VERSION = LATEST + 1
 
 
@@ -38,6 +40,7 @@ class OffsetValue:
     metadata: str
     commit_timestamp_ms: Int64
     topic_id: bytes = since(IN_NO_VERSION, b"")  # stored in a record header
+    expiry_ms: Int64 | None = since(IN_NO_VERSION, None)  # of a commit with a retention time; stored in a header too
 
 
 # --- the classic protocol
@@ -245,7 +248,8 @@ def records_of(changes: Changes, timestamp_ms: int) -> list[Record]:
 
 def _headers_of(value: Any) -> tuple[tuple[str, bytes], ...]:
     if isinstance(value, OffsetValue):
-        return ((TOPIC_ID, value.topic_id),)
+        expiry = () if value.expiry_ms is None else ((EXPIRY, str(value.expiry_ms).encode()),)
+        return ((TOPIC_ID, value.topic_id), *expiry)
     if isinstance(value, GroupValue) and value.last_epoch > value.generation:
         return ((LAST_EPOCH, value.last_epoch.to_bytes(4)),)
     return ()
@@ -259,7 +263,9 @@ def read(record: Record) -> tuple[Key, Any]:
     """Decode a record into its key and value. Raise `ProtocolError` for an unknown type or version."""
     key, value = _FORMAT.read(record)
     if isinstance(value, OffsetValue):
-        value.topic_id = dict(record.headers).get(TOPIC_ID) or b""
+        headers = dict(record.headers)
+        value.topic_id = headers.get(TOPIC_ID) or b""
+        value.expiry_ms = int(expiry) if (expiry := headers.get(EXPIRY)) else None
     elif isinstance(value, GroupValue):
         value.last_epoch = int.from_bytes(dict(record.headers).get(LAST_EPOCH) or b"")
     return key, value

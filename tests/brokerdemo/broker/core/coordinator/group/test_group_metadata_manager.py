@@ -47,11 +47,22 @@ def test_a_group_is_dead_long_after_its_last_commit_and_its_last_member() -> Non
     shard = GroupMetadataManager(0, context=Cluster())
     shard.commit([offset("g", "t", 0, 1), offset("g", "t", 1, 1)])
     shard.group("h").changed_ms = 70
-    assert keys_of_expired_groups(shard, 5) == []
-    assert keys_of_expired_groups(shard, 6) == shard.keys_of_group("g")
-    assert keys_of_expired_groups(shard, 71) == [*shard.keys_of_group("g"), *shard.keys_of_group("h")]
+    assert keys_of_expired_groups(shard, 5, 0) == []
+    assert keys_of_expired_groups(shard, 6, 0) == shard.keys_of_group("g")
+    assert keys_of_expired_groups(shard, 71, 0) == [*shard.keys_of_group("g"), *shard.keys_of_group("h")]
     shard.group("g").pending["a consumer that is about to join"] = 1
-    assert keys_of_expired_groups(shard, 6) == []
+    assert keys_of_expired_groups(shard, 6, 0) == []
+
+
+def test_a_stored_retention_time_replaces_that_of_the_cluster() -> None:
+    shard = GroupMetadataManager(0, context=Cluster())
+    short, long = offset("g", "t", 0, 1), offset("g", "t", 1, 1)
+    short[1].expiry_ms, long[1].expiry_ms = 10, 1000
+    shard.note(records_of([short, long], 5))
+    shard.load(0)
+    assert keys_of_expired_groups(shard, 6, 9) == []
+    assert keys_of_expired_groups(shard, 0, 10) == [short[0]]
+    assert keys_of_expired_groups(shard, 0, 1000) == shard.keys_of_group("g")
 
 
 keys = st.tuples(st.sampled_from("gh"), st.sampled_from("tu"), st.integers(0, 1))

@@ -256,7 +256,7 @@ class History:
         reloaded.note(coordinator.log)
         assert reloaded.load(coordinator.now_ms) == 0
         assert reloaded.offsets == shard.offsets
-        assert not keys_of_expired_groups(reloaded, group.changed_ms), "the offsets expire sooner"
+        assert not keys_of_expired_groups(reloaded, group.changed_ms, 0), "the offsets expire sooner"
 
 
 @pytest.mark.parametrize("first_seed", seeds(SEEDS_PER_TEST)[::SEEDS_PER_TEST])
