@@ -1,4 +1,4 @@
-"""A Java application observes the same of Apache Kafka 4.3 as of a cluster with `kafka_version=4`."""
+"""A Java application observes the same of Apache Kafka 4 as of a cluster with `kafka_version=4`."""
 
 import shutil
 import subprocess
@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
+from bench import kafka_peer
 from coordination.testing import apache
 from coordination.testing.process import Process
 
-VERSION = "4.3.0"
 PROGRAM = Path(__file__).with_name("Transactions.java")
 
 pytestmark = [
@@ -20,8 +20,14 @@ pytestmark = [
 
 
 def java(*arguments):
-    jars = apache.fetch(apache.cache_dir().with_name(f"kafka-{VERSION}"), [("org.apache.kafka", "kafka_2.13", VERSION)])
-    return ["java", *apache.QUICK_JVM, "-Xmx512m", "-cp", f"{jars}/*", *map(str, arguments)]
+    return [
+        "java",
+        *apache.QUICK_JVM,
+        "-Xmx512m",
+        "-cp",
+        kafka_peer.class_path(kafka_peer.KRAFT_VERSION),
+        *map(str, arguments),
+    ]
 
 
 @pytest.fixture
