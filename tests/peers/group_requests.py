@@ -42,6 +42,18 @@ KAFKA_SETTINGS = {"group.consumer.assignment.interval.ms": 0, "group.consumer.as
 """With these, Kafka computes an assignment during the heartbeat that needs it, as we do."""
 OLDEST_VERSIONS = {offsets.OFFSET_COMMIT.name: 2, offsets.OFFSET_FETCH.name: 1}
 """Kafka 4 has dropped the versions before these."""
+DIFFERENCES = {
+    "ConsumerGroupHeartbeat: no topics": "member_epoch=first+0",
+    "DescribeGroups: rebalancing": "member_assignment=b''), (member_id=id2",
+    "JoinGroup: dead follower, static": "COORDINATOR_NOT_AVAILABLE",
+    "OffsetCommit: unknown member, unknown topic": "'nothing' partitions=[(partition_index=0 error_code=UNKNOWN_MEMBER",
+    "OffsetCommit: wrong broker, unknown topic": "NOT_COORDINATOR",
+    "TxnOffsetCommit: wrong broker, unknown topic": "NOT_COORDINATOR",
+    "FindCoordinator: no keys": "key=''",
+    "OffsetFetch: no groups": "group_id=''",
+    "OffsetFetch: pending, after OffsetDelete": "UNSTABLE_OFFSET_COMMIT",
+}
+"""The cases that differ with `--like-kafka`, and a part of our response. The reference gives the reasons."""
 HIDDEN_FIELDS = {"throttle_time_ms", "error_message", "host", "port", "client_host", "topic_id"}
 SLOW_S = 4
 """A response that takes this long has waited for `offsets.commit.timeout.ms`."""
@@ -225,7 +237,7 @@ class Client:
             )
             return f"({' '.join(shown)})"
         if isinstance(value, list):
-            return f"[{', '.join(sorted(map(self._text, value)))}]"
+            return f"[{', '.join(sorted(map(self._text, value), key=_numbered))}]"
         if isinstance(value, bytes | memoryview):
             return {SUBSCRIPTION: "subscription", ASSIGNMENT: "assignment"}.get(bytes(value), repr(bytes(value)))
         if name.endswith(("member_epoch", "group_epoch", "assignment_epoch")) and value > 0:
@@ -593,6 +605,17 @@ def recorded() -> Responses:
         first, last = map(int, versions.split("-"))
         responses[case] |= dict.fromkeys(range(first, last + 1), text)
     return responses
+
+
+def assert_as_recorded(responses: Responses) -> None:
+    kafkas = recorded()
+    for case, by_version in responses.items():
+        for version, text in by_version.items():
+            if case in DIFFERENCES:
+                assert text != kafkas[case][version], f"{case} no longer differs"
+                assert DIFFERENCES[case] in text, f"{case}, version {version}"
+            else:
+                assert text == kafkas[case][version], f"{case}, version {version}"
 
 
 @contextmanager

@@ -4,31 +4,7 @@ import pytest
 
 from coordination.testing import apache
 from tests.peers import group_requests
-from tests.peers.group_requests import Responses
-
-DIFFERENCES = {
-    "ConsumerGroupHeartbeat: no topics": "member_epoch=first+0",
-    "DescribeGroups: rebalancing": "member_assignment=b''), (member_id=id2",
-    "JoinGroup: dead follower, static": "COORDINATOR_NOT_AVAILABLE",
-    "OffsetCommit: unknown member, unknown topic": "'nothing' partitions=[(partition_index=0 error_code=UNKNOWN_MEMBER",
-    "OffsetCommit: wrong broker, unknown topic": "NOT_COORDINATOR",
-    "TxnOffsetCommit: wrong broker, unknown topic": "NOT_COORDINATOR",
-    "FindCoordinator: no keys": "key=''",
-    "OffsetFetch: no groups": "group_id=''",
-    "OffsetFetch: pending, after OffsetDelete": "UNSTABLE_OFFSET_COMMIT",
-}
-"""The cases that differ with `--like-kafka`, and a part of our response. The reference gives the reasons."""
-
-
-def assert_as_recorded(responses: Responses) -> None:
-    recorded = group_requests.recorded()
-    for case, by_version in responses.items():
-        for version, text in by_version.items():
-            if case in DIFFERENCES:
-                assert text != recorded[case][version], f"{case} no longer differs"
-                assert DIFFERENCES[case] in text, f"{case}, version {version}"
-            else:
-                assert text == recorded[case][version], f"{case}, version {version}"
+from tests.peers.group_requests import assert_as_recorded
 
 
 @pytest.mark.peers

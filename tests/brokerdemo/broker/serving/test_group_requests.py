@@ -10,7 +10,6 @@ from brokerdemo.kafka.errors import ErrorCode
 from tests.brokerdemo.broker.conftest import Cluster
 from tests.peers import failovers, group_requests
 from tests.peers.failover_table import BROKERS
-from tests.peers.test_group_requests import assert_as_recorded
 
 
 async def test_like_kafka_gives_the_recorded_responses(cluster: Cluster) -> None:
@@ -24,7 +23,7 @@ async def test_like_kafka_gives_the_recorded_responses(cluster: Cluster) -> None
     client = await trio.to_thread.run_sync(lambda: group_requests.Client(brokers, sends_all_versions=False))
     await trio.to_thread.run_sync(group_requests.while_healthy, client)
     assert client.responses.keys() == {case for case in group_requests.recorded() if "dead follower" not in case}
-    assert_as_recorded(client.responses)
+    group_requests.assert_as_recorded(client.responses)
 
 
 def _has_settings(cluster: Cluster, broker: int) -> bool:
