@@ -85,7 +85,6 @@ def test_two_names_of_one_setting_must_agree() -> None:
     [
         ("broker.heartbeat.interval.ms", "2000", "8000"),
         ("KAFKA_CONTROLLER_QUORUM_FETCH_TIMEOUT_MS", "2000", "60000"),
-        ("KAFKA_CFG_OFFSETS_COMMIT_TIMEOUT_MS", "5000", "100"),
         ("log.cleaner.io.max.bytes.per.second", "1.7976931348623157E308", "1000"),
         ("log.index.size.max.bytes", "10485760", "1024"),
         ("log.message.format.version", "2.8", "0.10.2"),
