@@ -31,6 +31,8 @@ LIMITS = {
     "broker.replication.replica_fetcher.PARTITION_BYTES_MAX": (1, 300),
     "broker.replication.replica_fetcher.RESPONSE_TIMEOUT_S": (3,),
     "broker.replication.replica_fetcher.TRUNCATIONS_MAX": (1,),
+    "broker.replication.state_watch.FEW_CHANGES": (0,),
+    "broker.replication.state_watch.POSTPONE_EACH_S": (0.1,),
     "broker.replication.replica_manager.CHECKPOINT_INTERVAL_S": (0.5,),
     "broker.replication.replica_manager.CONNECTED_MAX": (0,),
     "broker.coordinator.transaction_coordinator_service.BLOCK_SIZE": (1,),

@@ -7,7 +7,7 @@
 * After a connection loss the outcome of a write is unknown, so the loop reads everything again.
 * A new controller first elects leaders from its broker's metadata, if that is up to date, and then reads everything.
 * A watch event only triggers a read. Plans are based on the data read afterwards.
-* In a large failover, the controller lets its own broker apply the new states of each plan before it plans more.
+* In a large failover, the controller lets its own broker apply the states that it leads before it plans more.
 * A fenced broker plans and writes nothing.
 
 Kafka counterpart: ControllerEventManager.
@@ -86,7 +86,7 @@ class ControllerLoop:
         self._unread_topics: set[str] = set()
         self._changed = trio.Event()
         self._state_changed = trio.Event()
-        self._unapplied: set[tuple[str, int]] = set()  # partitions of the last plan that this broker has yet to read
+        self._unapplied: set[tuple[str, int]] = set()  # those of the last plan that this broker leads and has not read
         self._applied = trio.Event()
         self._deposed = ""  # the reason, once this controller has been deposed
         self._deleted_znode: str | None = None
@@ -337,8 +337,9 @@ class ControllerLoop:
         with self._channel.batch():
             for fact in plan.facts:
                 self._channel.emit(fact)
-        self._unapplied, self._applied = _partitions_set_by(plan), trio.Event()
-        is_large = len(self._unapplied) > FEW_PARTITIONS
+        leaders = _leaders_set_by(plan)
+        self._unapplied = {where for where, leader in leaders.items() if leader == self._broker_id}
+        self._applied, is_large = trio.Event(), len(leaders) > FEW_PARTITIONS
         for index, multi in enumerate(plan.multis):
             is_written = await self._write(multi, context)
             if self._deposed or not is_written:
@@ -392,7 +393,8 @@ class ControllerLoop:
         )
 
 
-def _partitions_set_by(plan: Plan) -> set[tuple[str, int]]:
-    """Return the partitions whose existing states a plan changes."""
-    paths = (operation.path for multi in plan.multis for operation in multi.operations if isinstance(operation, Set))
-    return set(filter(None, map(znodes.partition_of_state_path, paths)))
+def _leaders_set_by(plan: Plan) -> dict[tuple[str, int], int]:
+    """Return the leader of each partition whose existing state a plan changes."""
+    writes = (operation for multi in plan.multis for operation in multi.operations if isinstance(operation, Set))
+    states = ((znodes.partition_of_state_path(write.path), write) for write in writes)
+    return {where: PartitionState.decode(write.value, write.path).leader for where, write in states if where}

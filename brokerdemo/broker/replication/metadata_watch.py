@@ -22,9 +22,9 @@ from brokerdemo.broker.core.controller.model import Broker, ControllerView, Topi
 from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.metadata.metadata_cache import LiveBroker, MetadataCache, topic_id_bytes
 from brokerdemo.broker.replication.replica_manager import ReplicaManager
-from brokerdemo.broker.replication.state_watch import StateWatch
+from brokerdemo.broker.replication.state_watch import StateWatch, Urgency
 from brokerdemo.broker.znode_value import ZnodeValueError
-from brokerdemo.broker.znodes import Master, PartitionState, Topic, Worker
+from brokerdemo.broker.znodes import NO_LEADER, Master, PartitionState, Topic, Worker
 
 # Long loops let other tasks run after this many steps.
 STEPS_PER_TURN = 100
@@ -60,7 +60,7 @@ class MetadataWatch:
         """The value and the data version of each topic's znode, unless it is unreadable."""
         self._states: dict[str, dict[int, tuple[PartitionState, int]]] = {}
         """The same for the state znodes, by topic and partition."""
-        self._state_watch = StateWatch(zk, channel, self._apply_state)
+        self._state_watch = StateWatch(zk, channel, self._apply_state, self._urgency)
         self._list_watches: list[coordination.WatchStream[Any]] = []
         """The watches on the children of /workers and /topics."""
         self._unread: set[tuple[str, int | None]] = {(znodes.WORKERS, None), (znodes.TOPICS, None)}
@@ -193,6 +193,20 @@ class MetadataWatch:
                     before = topic
                     self._was_read(name)
 
+    def _urgency(self, topic: str, number: int) -> Urgency:
+        """Guess from the brokers that have left what the unread change of a partition means for this broker."""
+        cache, own_id = self._cache, self._replicas.broker_id
+        partition = cache.partition(topic, number)
+        if partition is None or (state := partition.state) is None or not cache.complete:
+            return Urgency.ACT
+        gone = [broker for broker, epoch in state.broker_epochs.items() if cache.epochs.get(broker) != epoch]
+        if not gone or own_id in gone or state.leader in (own_id, NO_LEADER) or state.handover is not None:
+            return Urgency.ACT
+        has_replica = own_id in partition.replicas
+        if state.leader in gone or state.leader in cache.unreachable:
+            return Urgency.ACT if has_replica else Urgency.TELL
+        return Urgency.ACT if has_replica and own_id not in state.isr else Urgency.LATER
+
     def _apply_state(self, topic: str, number: int, item: tuple[bytes, coordination.Stat] | None) -> None:
         states = self._states.setdefault(topic, {})
         if item is None:
@@ -241,6 +255,7 @@ class MetadataWatch:
                     self._broker_reads += 1
                     nursery.start_soon(self._read_brokers, unread)
                 self._listed, cversion = present, new_cversion
+                self._state_watch.read_postponed()
 
     async def _watch_registration_changes(self) -> None:
         """Read all registrations again whenever a broker has changed its own (`membership.update_registration`)."""
