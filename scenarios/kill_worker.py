@@ -15,7 +15,7 @@ from brokerdemo.scenario import Cluster, scenario
 async def kill_worker(cluster: Cluster) -> None:
     """A broker that is not the controller is killed, and its partitions get new leaders.
 
-    The kernel notifies the supervisor that the process has exited (pidfd). The supervisor then closes the dead broker's
+    The supervisor learns from the process's parent that it has exited. The supervisor then closes the dead broker's
     session, using the session's id and password; this is called a death certificate. The coordination server deletes
     the ephemeral znode /workers/N, the controller's watch fires, and the controller elects new leaders for the
     partitions that the broker led. Without the certificate, all this begins when the session expires; `brokerdemo up

@@ -84,12 +84,7 @@ def examine() -> Iterator[Check]:
 
 def _system() -> Iterator[Check]:
     yield Check("python", "ok", f"{platform.python_version()} at {sys.executable}")
-    system = f"{platform.system()} {platform.release()}, {os.cpu_count()} CPUs"
-    if (pidfd := host.open_pidfd(os.getpid())) is not None:
-        os.close(pidfd)
-        yield Check("system", "ok", f"{system}: process exits are detected by pidfd")
-    else:
-        yield Check("system", "warn", f"{system}: no pidfd; exits are detected by the parent process, slightly later")
+    yield Check("system", "ok", f"{platform.system()} {platform.release()}, {os.cpu_count()} CPUs")
     load = os.getloadavg()[0]
     busy = load > 2 * (os.cpu_count() or 1)
     yield Check("load", "warn" if busy else "ok", f"{load:.1f}", "measure on a less busy machine" if busy else "")

@@ -317,7 +317,7 @@ class ProcessExited(Attributable):
     process: str
     pid: int
     certainty: Literal["proven"]
-    """The kernel has confirmed the exit: through a pidfd, or because the parent reaped the process."""
+    """The kernel has confirmed the exit to the parent process."""
     broker: NotRequired[int]
     code: NotRequired[int | None]
     """The exit code; null if it is unknown. Absent if a signal killed the process."""

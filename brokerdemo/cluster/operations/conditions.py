@@ -120,7 +120,6 @@ async def raise_if_exited(broker: LocalBroker) -> None:
     """Raise ClusterError, with the cause, if the process of a broker that was just started has exited."""
     child = broker.child
     if child is not None and not child.alive:
-        await child.wait_reaped()
         raise start_failed(broker, child.exit_event(broker.name))
 
 

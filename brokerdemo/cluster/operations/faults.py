@@ -232,7 +232,7 @@ async def _kill_with_damage(
         with trio.CancelScope(shield=True):  # a client that disconnects must not leave the damage half done
             for broker in brokers:
                 assert broker.child is not None
-                await broker.child.wait_reaped()
+                await broker.child.wait_ended()
             async with reporting_losses(context.brokers, ids, state, f"the {DAMAGES[damage].name}"):
                 for broker in brokers:
                     await broker.damage_data(damage)

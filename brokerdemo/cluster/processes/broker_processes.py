@@ -3,8 +3,8 @@
 A `LocalBroker` lives as long as the supervisor and keeps its id, ports and data directory across restarts. Each of its
 processes is a `_Incarnation`.
 
-Death certificates work as follows. A broker sends the id and password of its session to the supervisor. Once the pidfd
-shows that the process has exited, the supervisor closes that session, so that failover need not wait for the session
+Death certificates work as follows. A broker sends the id and password of its session to the supervisor. Once the zygote
+reports that the process has exited, the supervisor closes that session, so that failover need not wait for the session
 timeout. Certificates are kept in memory only, dropped after use, and never logged.
 
 A fault can ask for a longer outage, such as that of Apache Kafka. The supervisor then uses the certificate to keep the
@@ -213,7 +213,7 @@ class LocalBroker(Process):
         (`power-cut`).
         """
         assert self.child is not None
-        await self.child.wait_reaped()
+        await self.child.wait_ended()
         apply = self.remove_data if damage == LoseDisk.key else partial(simulate_power_cut, self.data_dir)
         await trio.to_thread.run_sync(apply)
 
@@ -229,13 +229,10 @@ class LocalBroker(Process):
         if run is self._run:
             self._brokers.note_unexpected_exit(self, ended_ns)
         nursery.start_soon(self._report_end, run)
-        # Close the session in the task that the pidfd woke, because any delay here adds to the failover time.
+        # Close the session in the task that the exit woke, because any delay here adds to the failover time.
         await self._close_session(run)
 
     async def _report_end(self, run: _Incarnation) -> None:
-        # The exit code comes from the zygote, a moment after the pidfd.
-        await run.child.wait_reaped()
-        run.child.close()
         exited = run.child.exit_event(self.name)
         if not run.child.doomed:
             run.exit = self.explain(exited)

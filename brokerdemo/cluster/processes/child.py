@@ -1,7 +1,7 @@
 """The supervisor's handles for child processes: forking through the zygote, sending signals and detecting exits.
 
-Signals are sent through a pidfd, so they never reach another process that has reused the pid. An exit is detected
-through the pidfd or through the zygote's report that it reaped the process, whichever comes first.
+The zygote is their parent, and reports each exit as soon as it has reaped the process. That works on every system, and
+takes about as long as a pidfd would: nearly all of the time from a kill to either goes into freeing the memory.
 """
 
 import json
@@ -30,14 +30,14 @@ FDS_MAX = 8
 class Child:
     """A handle for one forked process, which may have exited already."""
 
-    def __init__(self, pid: int, pidfd: int | None) -> None:
+    def __init__(self, pid: int) -> None:
         self.pid = pid
         self.started_ns = time.monotonic_ns()
         self.start_time = start_time(pid)
         self.ended = trio.Event()
         self.ended_ns: int | None = None
-        self.reaped = trio.Event()
         self.code: int | None = None
+        """The exit code, or the negated number of the fatal signal. It stays None if the zygote has exited first."""
         self.stopped = False
         """True while the process is paused by SIGSTOP."""
         self.asked_to_stop = False
@@ -50,7 +50,6 @@ class Child:
         """If set, called when another program has stopped (True) or continued the process. It may set `stopped`."""
         self._signalled_ns = 0
         self._is_stop_confirmed = False
-        self._pidfd = pidfd
 
     @property
     def alive(self) -> bool:
@@ -58,13 +57,12 @@ class Child:
 
     def send(self, signum: signal.Signals) -> bool:
         """Send a signal. Return False if the process has already exited."""
-        if not self.alive:
+        # The report of an exit may be unread, and another process may have got the pid since.
+        is_pid_reused = self.start_time is not None and start_time(self.pid) not in (None, self.start_time)
+        if not self.alive or is_pid_reused:
             return False
         try:
-            if self._pidfd is not None:
-                signal.pidfd_send_signal(self._pidfd, signum)
-            else:
-                os.kill(self.pid, signum)
+            os.kill(self.pid, signum)
         except ProcessLookupError:
             return False
         self._signalled_ns = time.monotonic_ns()
@@ -116,28 +114,13 @@ class Child:
             self.ended.set()
 
     async def wait_ended(self) -> int:
-        """Wait for the process to exit, and return the monotonic time in ns at which the exit was detected.
-
-        With a pidfd the kernel wakes the caller directly, without a detour through another task.
-        """
-        if self._pidfd is not None and self.alive:
-            await trio.lowlevel.wait_readable(self._pidfd)
-            self.note_end()
+        """Wait for the process to exit, and return the monotonic time in ns at which the exit was detected."""
         await self.ended.wait()
         assert self.ended_ns is not None
         return self.ended_ns
 
-    async def wait_reaped(self) -> int | None:
-        """Wait up to a second for the zygote to reap the process.
-
-        Returns the exit code, the negated signal number if a signal killed the process, or None after the timeout.
-        """
-        with trio.move_on_after(1):
-            await self.reaped.wait()
-        return self.code
-
     def exit_event(self, process: str) -> ProcessExited:
-        """Return the `process_exited` event for this process. Call `wait_reaped` first."""
+        """Return the `process_exited` event for this process, which must have ended."""
         event = ProcessExited(
             event="process_exited", process=process, pid=self.pid, certainty="proven", expected=self.expected_end
         )
@@ -148,11 +131,6 @@ class Child:
         else:
             event["code"] = self.code
         return event
-
-    def close(self) -> None:
-        if self._pidfd is not None:
-            os.close(self._pidfd)
-            self._pidfd = None
 
 
 class Process:
@@ -247,7 +225,6 @@ class ZygoteClient:
                 # Nobody will report these exits any more, so end every wait for one.
                 child.expected_end = True
                 child.send(signal.SIGKILL)
-                child.reaped.set()
                 child.note_end()
 
     async def _receive(self) -> bool:
@@ -257,9 +234,9 @@ class ZygoteClient:
                 return False
         except OSError:
             return False
-        for message, fds in self._zygote.messages():
+        for message, _fds in self._zygote.messages():
             if "forked" in message:
-                child = Child(message["forked"], fds[0] if fds else None)
+                child = Child(message["forked"])
                 self._children[child.pid] = child
                 self._forked.send_nowait(child)
             elif "signalled" in message:
@@ -267,7 +244,6 @@ class ZygoteClient:
             else:
                 ended = self._children.pop(message["exited"])
                 ended.code = message["code"]
-                ended.reaped.set()
                 ended.note_end()
         return True
 

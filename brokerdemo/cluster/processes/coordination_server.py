@@ -374,11 +374,9 @@ class CoordinationServer(Process):
     async def _end(self, child: Child) -> int | None:
         """Wait for the process to exit, emit `process_exited`, and return the exit code."""
         await child.wait_ended()
-        code = await child.wait_reaped()
-        child.close()
-        self._disk_failed = code == EXIT_STORAGE
+        self._disk_failed = child.code == EXIT_STORAGE
         self._brokers.log.emit(child.exit_event(self.name))
-        return code
+        return child.code
 
     async def _restart(self, nursery: Background) -> None:
         failed, pause_s = 0, PAUSE_AFTER_DISK_ERROR_S

@@ -107,4 +107,3 @@ class DemoClients:
         await read_lines(trio.SocketStream(trio.socket.from_stdlib_socket(channel)), store)
         self.backlogs.pop(name, None)
         await child.wait_ended()
-        child.close()

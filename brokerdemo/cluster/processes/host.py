@@ -4,7 +4,6 @@ import errno
 import json
 import os
 import resource
-import signal
 import sys
 from collections.abc import Callable, Mapping
 from contextlib import suppress
@@ -86,20 +85,6 @@ def group_members(group: int) -> list[int]:
             if os.getpgid(pid) == group:
                 members.append(pid)
     return members
-
-
-def open_pidfd(pid: int) -> int | None:
-    """Return a pidfd, or None on macOS, on Linux before 5.3, and in sandboxes that filter its system calls."""
-    try:
-        pidfd = os.pidfd_open(pid)
-    except AttributeError, OSError:
-        return None
-    try:
-        signal.pidfd_send_signal(pidfd, 0)
-    except AttributeError, OSError:
-        os.close(pidfd)
-        return None
-    return pidfd
 
 
 def left_over(cluster_json: Mapping[str, Any]) -> list[int]:

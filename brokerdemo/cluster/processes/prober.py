@@ -167,8 +167,6 @@ class ProberProcess(Process):
     async def _run(self, child: Child, stream: trio.SocketStream, nursery: Background) -> None:
         await read_lines(stream, self._handle_line)
         await child.wait_ended()
-        await child.wait_reaped()
-        child.close()
         exited = child.exit_event("prober")
         if not child.expected_end:
             exited["reason"] = log_tail(self._log_file)

@@ -1,11 +1,10 @@
 """The zygote: a process that imports the shared modules once and then forks the other processes of the cluster.
 
     launcher --options--> zygote --fork--> supervisor --"fork broker 3"--> zygote --fork--> broker 3
-                                                     <--pid, pidfd, exits--
+                                                     <----pid, exits-------
 
 A fork takes milliseconds and shares the memory of the imported modules. The zygote has one thread and no event loop, so
-it can fork safely at any time. It opens a child's pidfd before it can reap the child, so a pidfd never refers to
-another process.
+it can fork safely at any time.
 
 No process outlives the cluster. When the supervisor's socket closes, the zygote kills and reaps all children, including
 paused ones. When the zygote exits, the supervisor exits too, and each child exits when its channel to the supervisor
@@ -29,7 +28,6 @@ lazy import ctypes
 
 import coordination.__main__
 from brokerdemo.cluster import state_dir
-from brokerdemo.cluster.processes.host import open_pidfd
 from brokerdemo.common.errors import ClusterError
 from brokerdemo.common.suggestions import SELECTION, Selection
 from coordination.faults import disk
@@ -182,10 +180,8 @@ class _Zygote:
 
         pid = self._fork(run, log=message["log"])
         self._children.add(pid)
-        # Only this thread reaps, so the pid still belongs to the child.
-        pidfds = [] if (pidfd := open_pidfd(pid)) is None else [pidfd]
-        self._requests.send({"forked": pid}, pidfds)
-        for fd in fds + pidfds:
+        self._requests.send({"forked": pid}, [])
+        for fd in fds:
             os.close(fd)
 
     def _fork(self, body: Callable[[], int], *, log: str | None = None, pdeathsig: bool = True) -> int:

@@ -75,12 +75,8 @@ def test_windows_gets_a_one_line_error(module: str) -> None:
 
 
 ODD_MACHINE = """
-import errno, os, socket
+import socket
 
-def refuse(pid, flags=0):
-    raise OSError(errno.ENOSYS, "pidfd_open")
-
-os.pidfd_open = refuse
 socket.gethostname = lambda: "anna_laptop"
 """
 UP = "brokerdemo up -d -n 1 --base-port auto --load 0 --session-timeout 20s"
@@ -101,13 +97,12 @@ def sh(home: Path) -> Iterator[Sh]:
 
 
 @pytest.mark.long
-def test_up_works_without_pidfd_or_stdin_and_with_a_queue_py_in_the_cwd(sh: Sh, tmp_path: Path) -> None:
+def test_up_works_without_stdin_and_with_a_queue_py_in_the_cwd(sh: Sh, tmp_path: Path) -> None:
     for name, file, text in (("site", "sitecustomize.py", ODD_MACHINE), ("homework", "queue.py", "raise SystemExit")):
         (tmp_path / name).mkdir()
         (tmp_path / name / file).write_text(text)
     started = sh(f"cd {tmp_path}/homework && {UP} --tls <&- >&- && brokerdemo doctor", PYTHONPATH=f"{tmp_path}/site")
     assert started.code == 0, started.err
-    assert "no pidfd" in started.out
 
 
 @pytest.mark.long

@@ -22,7 +22,7 @@ class Forks:
         self, kind: str, name: object, options: object, log: Path
     ) -> tuple[Child, socket.socket]:
         ours, self.channel = socket.socketpair()
-        return Child(os.getpid(), None), ours
+        return Child(os.getpid()), ours
 
 
 async def test_a_broker_that_kept_its_session_is_registered_again(nursery: trio.Nursery, tmp_path: Path) -> None:

@@ -14,6 +14,7 @@ from kazoo.client import KazooClient
 
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
+from brokerdemo.cluster.processes.host import start_time
 from brokerdemo.common.errors import ClusterError, Code
 from tests.brokerdemo.cluster.conftest import (
     Cluster,
@@ -24,6 +25,7 @@ from tests.brokerdemo.cluster.conftest import (
     cluster_in,
     restored,
     states,
+    wait_gone,
 )
 from tests.brokerdemo.observe.json_types import EVENT_TYPES, has_type
 
@@ -294,14 +296,15 @@ def test_concurrent_restarts_of_one_broker_are_serialised(cluster: Cluster) -> N
     assert not set(children_of(status["supervisor"]["zygote_pid"])) & set(pids[:-1])
 
 
-@pytest.mark.skipif(not hasattr(os, "pidfd_open"), reason="only the zygote, which stands still, could tell of the end")
 def test_a_broker_that_is_being_restarted_cannot_be_killed(cluster: Cluster) -> None:
     """The zygote is paused, so the broker's old process has exited and the new one cannot be forked yet."""
     zygote = cluster.call("status")["supervisor"]["zygote_pid"]
+    pid = cluster.call("status")["brokers"][1]["pid"]
+    old = {"broker 2": (pid, start_time(pid))}
     os.kill(zygote, signal.SIGSTOP)
     with cluster.client.request("restart", targets=2) as steps:
         try:
-            assert next(iter(steps))["step"]["name"] == "stopped"
+            assert not wait_gone(old, within_s=20)
             with pytest.raises(
                 ClusterError, match=r"broker 2 is being changed by another command \(restart\)"
             ) as caught:
@@ -309,6 +312,7 @@ def test_a_broker_that_is_being_restarted_cannot_be_killed(cluster: Cluster) -> 
         finally:
             os.kill(zygote, signal.SIGCONT)
         assert caught.value.code == Code.CONFLICT
+        assert "stopped" in [message["step"]["name"] for message in steps if "step" in message]
         assert steps.result["restarted"][0]["broker"] == 2
 
 
