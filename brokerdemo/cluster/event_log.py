@@ -24,6 +24,7 @@ from typing import Self, TypeForm, cast
 
 import trio
 
+from brokerdemo.cluster.backlog import Backlog
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.event_types import BaseEvent, Event, is_a, names_of
 from brokerdemo.observe.model.cluster_model import ClusterModel, Update
@@ -109,6 +110,7 @@ class EventLog:
         self._writer_lot = trio.lowlevel.ParkingLot()
         self.last_seq = 0
         self.model = ClusterModel()
+        self.backlog = Backlog(self.model.outages)
         self.listeners: list[_Listener] = []
         """Callbacks that `append` calls with each event, and with what it has changed in the model."""
         self._listeners_by_event: dict[str, list[_Listener]] = {}

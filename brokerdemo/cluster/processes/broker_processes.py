@@ -191,7 +191,8 @@ class LocalBroker(Process):
             }
         )
         stream = trio.SocketStream(trio.socket.from_stdlib_socket(channel))
-        nursery.start_soon(read_lines, stream, partial(self._handle_line, run, nursery))
+        handle = partial(self._handle_line, run, nursery)
+        nursery.start_soon(read_lines, stream, partial(self._brokers.log.backlog.receive, nursery.start_soon, handle))
         nursery.start_soon(self._watch_end, run, nursery)
         return child
 

@@ -246,6 +246,11 @@ class Outages:
         return not self._shown and not self._stalled
 
     @property
+    def count(self) -> int:
+        """The number of ongoing outages that the state shows."""
+        return len(self._shown)
+
+    @property
     def writable_ns(self) -> int:
         """When the last outage ended; 0 if the cluster has not had one."""
         return self.spans[-1].ended_ns if self.spans else 0
