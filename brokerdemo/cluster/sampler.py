@@ -224,7 +224,7 @@ class Sampler:
         while not self._brokers.stopping:
             await self._changed.wait()
             with trio.move_on_after(QUIET_WITHIN_S):
-                while await self._changes_within(FIRST_PAUSE_S):
+                while await self._changes_within(FIRST_PAUSE_S) or self._log.backlog.is_waiting:
                     pass
             changed_s, pause_s = trio.current_time(), FIRST_PAUSE_S
             while not self._brokers.stopping:
