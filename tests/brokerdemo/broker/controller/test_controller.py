@@ -22,10 +22,11 @@ async def test_one_controller_and_its_successor(cluster: Any) -> None:
     second = await cluster.events.first(since, event="controller_elected")
     assert (second["controller_epoch"], second["broker"] != gone) == (2, True)
     for partition in range(3):
-        led = await cluster.events.first(since, event="leader_started", partition=partition)
+        event, epoch = ("leader_started", 1) if partition + 1 == gone else ("isr_applied", 0)
+        led = await cluster.events.first(since, event=event, partition=partition)
         state = await cluster.state("t", partition)
         assert (led["broker"], led["leader_epoch"]) == (state.leader, state.leader_epoch)
-        assert (state.leader_epoch, state.controller_epoch) == (1, 1), "written by the controller that stopped"
+        assert (state.leader_epoch, state.controller_epoch) == (epoch, 1), "written by the controller that stopped"
         assert gone not in state.isr
     plans = cluster.events.all(since, event="assignment_planned")[:2]  # the smaller ISRs, and then the new leader
     assert [(plan["moves"], plan["lower_bound"], len(plan["partitions"])) for plan in plans] == [(0, 0, 2), (0, 0, 1)]
