@@ -30,6 +30,7 @@ READ_BYTES = 4096
 # The log is written this much later, so that it does not delay a failover and a burst of events takes one write.
 LOG_DELAY_S = 0.05
 LONG_BURST, LONG_BURST_DELAY_S = 50, 0.25  # entries, and the further delay: a failover of many partitions takes longer
+LOG_DELAY_MAX_S = 1.0
 LINES_PER_SEND = 500
 
 _to_json = json.JSONEncoder(separators=(",", ":"), check_circular=False, default=repr).encode
@@ -149,8 +150,11 @@ class Channel:
         while True:
             await self._to_log.wait()
             await trio.sleep(LOG_DELAY_S)
-            if len(self._unlogged) > LONG_BURST:
-                await trio.sleep(LONG_BURST_DELAY_S)
+            count = 0
+            with trio.move_on_after(LOG_DELAY_MAX_S):
+                while len(self._unlogged) > count + LONG_BURST:
+                    count = len(self._unlogged)
+                    await trio.sleep(LONG_BURST_DELAY_S)
             self._to_log = trio.Event()
             self.flush_log()
 
