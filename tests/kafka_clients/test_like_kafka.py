@@ -88,7 +88,6 @@ def test_a_partition_waits_for_an_eligible_replica_and_not_for_its_killed_leader
     assert "last_leader_damage" not in orders["partitions"][0]
 
     brokers.restart(follower)
-    # The follower's shutdown began a leader epoch too, and its `leader_started` can come after `fault.seq`.
     assert brokers.event("leader_started", since=offline["seq"], topic="orders")["broker"] == follower
 
 

@@ -32,7 +32,8 @@ async def without_broker_2(cluster: Cluster) -> int:
     since = len(cluster.events.heard)
     cluster.brokers[2].broker.replicas.replicas.clear()  # so that it stops without handing over its leaderships
     await cluster.brokers[2].stopped()
-    await cluster.events.until(lambda: len(cluster.events.all(since, event="leader_started")) == PARTITIONS)
+    for name in ("leader_started", "isr_applied"):
+        await cluster.events.until(lambda name=name: len(cluster.events.all(since, event=name)) == PARTITIONS // 2)
     return since
 
 
