@@ -22,7 +22,7 @@ import trio
 from brokerdemo.broker.ack_table import AckTableWriter
 from brokerdemo.common import logs
 lazy from brokerdemo.common.event_types import BrokerEvent, ControllerEvent
-lazy from brokerdemo.common.samples import BrokerSample, Writes
+lazy from brokerdemo.common.samples import BrokerSample, CursorSample, Writes
 
 # A supervisor that leaves this many events unread is hung. The broker continues, and drops the oldest events.
 QUEUED_LINES_MAX = 100_000
@@ -92,10 +92,10 @@ class Channel:
         """Send the session's id and password to the supervisor, which closes the session if this process dies."""
         self._send({"certificate": {"session_id": session_id, "password": password.hex()}})
 
-    def last_writes(self, writes: list[Writes]) -> None:
-        """Send the counts that no sample has collected, because this process is about to exit."""
-        if writes:
-            self._send({"last_writes": writes})
+    def last_writes(self, writes: list[Writes], cursors: list[CursorSample]) -> None:
+        """Send the counts and the reads that no sample has collected, because this process is about to exit."""
+        if writes or cursors:
+            self._send({"last_writes": writes, "cursors": cursors})
 
     def log(self, level: str, event: str, **fields: object) -> None:
         """Write to the log only. `level` is debug, info, warning or error."""

@@ -297,7 +297,7 @@ class Broker:
         await self._stop.wait()
         self._channel.emit({"event": "broker_stopping", "broker": self._channel.broker_id})
         await hand_over(self._apis.session, self.replicas)
-        self._channel.last_writes(self._apis.producer_activity.collect())
+        self._channel.last_writes(self._apis.producer_activity.collect(), self._apis.consumer_activity.collect())
         if self._controller_loop is not None:
             self._controller_loop.reason_to_end = "stopping"
         self._fence.detach()

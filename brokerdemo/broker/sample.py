@@ -26,10 +26,11 @@ def sample_of(apis: KafkaApis, logs_max: int | None = None) -> BrokerSample:
     """Return a sample. If it cannot have all logs, it has the first `logs_max` that hold records."""
     broker = apis.channel.broker_id
     replicas = [replica for replica in apis.replica_manager.replicas.values() if replica.topic not in OWN_TOPICS]
+    led = {partition_name(*replica.where): replica for replica in replicas if replica.partition.role is Role.LEADER}
     log_starts = {
-        partition_name(*replica.where): (replica.partition.leader_epoch, replica.log.log_start_offset)
-        for replica in replicas
-        if replica.log.log_start_offset and replica.partition.role is Role.LEADER
+        name: (replica.partition.leader_epoch, replica.log.log_start_offset)
+        for name, replica in led.items()
+        if replica.log.log_start_offset
     }
     sampled = replicas if logs_max is None else _first(replicas, logs_max)
     groups = {
@@ -44,6 +45,8 @@ def sample_of(apis: KafkaApis, logs_max: int | None = None) -> BrokerSample:
         "log_starts": log_starts,
         "unanswered": apis.producer_activity.unanswered(),
         "writes": apis.producer_activity.collect(),
+        "cursors": apis.consumer_activity.collect(),
+        "ends": {name: replica.log.log_end_offset for name, replica in led.items()},
         "connected": apis.producer_activity.connected(),
         "client_ids": [name for name in set(apis.client_ids.values()) if name and not is_internal_client(name)],
     }

@@ -131,12 +131,12 @@ def _final_results(reports: list[FaultReport], incident: IncidentReport | None) 
     results: dict[object, types.Statement] = {}
     for result in summary_of(reports, incident).results:
         is_loss = isinstance(result, types.RecordsLost | types.TransactionLost | types.OffsetsLost)
-        is_harm = is_loss or isinstance(result, types.PartitionsOut | types.ProducerGap | types.GroupsOut)
+        is_delay = isinstance(result, types.PartitionsOut | types.ProducerGap | types.GroupsOut | types.GroupStalled)
         if isinstance(result, types.Recovery | types.Replicated) and result.ms is not None:
             results[type(result), result.ms] = result
         elif isinstance(result, types.Probed) and not result.check.unreadable:
             results[result.check.lost, result.check.duplicates] = result
-        elif is_harm and not getattr(result, "is_ongoing", False):
+        elif (is_loss or is_delay) and not getattr(result, "is_ongoing", False):
             results[result] = result
     return {key: (wording.say(result), role_of(result) or "good") for key, result in results.items()}
 

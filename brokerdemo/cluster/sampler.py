@@ -2,11 +2,12 @@
 
 The dashboard requests samples while a page is open. For replays, the supervisor also emits `brokers_sampled` just
 before a fault, and at growing intervals after each change of the cluster that follows. It takes no sample while a
-failover is under way, and none at all in a cluster without faults or restarts.
+failover is under way, and none at all in a cluster without faults or restarts. While a consumer group is being
+measured, it goes on sampling, and records the samples that have news about one.
 """
 
 import time
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from math import inf
 from typing import Final, NamedTuple
 
@@ -21,7 +22,9 @@ from brokerdemo.common.plurals import some
 from brokerdemo.common.samples import (
     BrokerLogs,
     BrokerSample,
+    CursorSample,
     Delays,
+    GroupReading,
     GroupSample,
     ProducerSample,
     Sample,
@@ -33,7 +36,9 @@ from brokerdemo.common.topic_partition import TopicPartition
 from brokerdemo.observe.model.cluster_model import PARTITION_EVENTS, Update
 from brokerdemo.observe.model.disruptions import Disruptions
 from brokerdemo.observe.model.entities import BrokerChange
+from brokerdemo.observe.model.incident import Member
 from brokerdemo.observe.model.producers import Producers
+from brokerdemo.observe.model.readers import Readers
 
 ANSWER_WITHIN_S: Final = 0.25
 """A broker that answers later, such as one with a slow disk, appears in the next sample."""
@@ -44,6 +49,8 @@ VALID_NS: Final = 5 * NS_PER_S
 FIRST_PAUSE_S, PAUSE_MAX_S, QUIET_WITHIN_S = 0.1, 2.0, 1.0
 AFTER_RECOVERY_S, AFTER_CHANGE_S = 5.0, 60.0
 """For how long after the last change samples are recorded: once the cluster has recovered, and while it has not."""
+READERS_WITHIN_S: Final = 600.0
+"""For how long after the last change groups are followed. After that, only a report takes a sample."""
 PRODUCERS_RETURN_NS: Final = NS_PER_S
 RECORDED_PARTITIONS_MAX: Final = 50
 RECORDED_GROUP_ENTRIES_MAX: Final = 500
@@ -72,6 +79,12 @@ class Sampler:
         self._logs: dict[int, BrokerLogs] = {}
         self._groups: dict[str, _SeenGroup] = {}
         self._writes: list[Writes] = []
+        self._cursors: list[CursorSample] = []
+        self._ends: dict[str, int] = {}
+        """The cursors and the log ends that have arrived since the previous sample."""
+        self._readers = Readers()
+        self._readings: dict[str, dict[str, GroupReading]] = {}
+        """The readings that no recorded sample has yet."""
         self._connected: dict[int, list[str]] = {}
         """The producers that have a connection, by broker."""
         self._departed: set[str] = set()
@@ -87,14 +100,17 @@ class Sampler:
         self._changed = trio.Event()
         self._taking = trio.Lock()
         brokers.receive_sample = self._receive
-        brokers.receive_writes = self._writes.extend
+        brokers.receive_writes = self._receive_activity
 
     async def take(self, logs_max: int | None = None) -> Sample:
         """Return a sample with up to `logs_max` logs of each broker."""
         async with self._taking:
             await self._ask(logs_max)
         now_ns = time.monotonic_ns()
-        producers = self._sample_producers(now_ns)
+        model = self._model
+        members = sorted([*model.latest[:1], *model.open_stops], key=lambda member: member.t0_ns)
+        measured = [Disruptions(member, model.state, model.outages, now_ns) for member in members]
+        producers = self._sample_producers(now_ns, measured)
         self._groups = {name: seen for name, seen in self._groups.items() if now_ns - seen.sampled_ns < VALID_NS}
         self._logs = {
             broker: logs
@@ -103,12 +119,19 @@ class Sampler:
             and (now_ns - logs["t_ns"] < VALID_NS or not self._model.state.broker(broker).is_running)
         }
         groups = {name: seen.group for name, seen in self._groups.items()}
+        self._sample_readers(now_ns, groups, measured)
         return {"logs": list(self._logs.values()), "groups": groups, "producers": producers}
 
-    def _sample_producers(self, now_ns: int) -> dict[str, ProducerSample]:
+    def _sample_readers(self, now_ns: int, groups: dict[str, GroupSample], measured: Sequence[Disruptions]) -> None:
+        def outages(partition: str, from_ns: int, to_ns: int) -> list[range]:
+            return max((during.outages_between(partition, from_ns, to_ns) for during in measured), key=len, default=[])
+
+        self._readers.keep(self._model.state.partitions)
+        self._readings |= self._readers.sample(now_ns, self._cursors, self._ends, groups, outages)
+        self._cursors, self._ends = [], {}
+
+    def _sample_producers(self, now_ns: int, measured: Sequence[Disruptions]) -> dict[str, ProducerSample]:
         model = self._model
-        members = sorted([*model.latest[:1], *model.open_stops], key=lambda member: member.t0_ns)
-        measured = [Disruptions(member, model.state, model.outages, now_ns) for member in members]
         self._producers.add(self._writes, measured)
         self._writes.clear()
         running = (broker for broker in self._unanswered if model.state.broker(broker).is_running)
@@ -143,6 +166,10 @@ class Sampler:
             while not self._asked.keys().isdisjoint(asked):
                 await self._answered.park()
 
+    def _receive_activity(self, writes: list[Writes], cursors: list[CursorSample]) -> None:
+        self._writes += writes
+        self._cursors += cursors
+
     def _receive(self, broker: int, sample: BrokerSample | None) -> None:
         self._asked.pop(broker, None)
         self._answered.unpark_all()
@@ -155,7 +182,8 @@ class Sampler:
         else:  # a fenced broker closes its clients' connections itself
             self._departed -= writers
         self._connected[broker], self._client_ids[broker] = sample["connected"], sample["client_ids"]
-        self._writes += sample["writes"]
+        self._receive_activity(sample["writes"], sample["cursors"])
+        self._ends |= {name: max(end, self._ends.get(name, 0)) for name, end in sample["ends"].items()}
         self._unanswered[broker] = sample["unanswered"]
         self._lost_acks.note_log_starts(sample["log_starts"])
         if (groups := sample["groups"]) is not None:
@@ -179,16 +207,19 @@ class Sampler:
                 if was_running and event["t_ns"] - logs["t_ns"] > VALID_NS:
                     del self._logs[change.broker]  # if the broker has stopped, they are not its last offsets
         if is_a(event, FaultInjected) and self._model.latest and self._model.latest[-1].id == event["fault"]:
-            self._producers.begin(self._model.latest[0], self._connected_at(event["t_ns"]))
-            self._fault_ns = event["t_ns"]
+            self._begin(self._model.latest[0], event["t_ns"])
             if "damage" in event and isinstance(event["target"], int):
                 self._logs.pop(event["target"], None)
         elif is_a(event, StopBegan) and update.stops:
-            self._producers.begin(self._model.stop(event["stop"]), self._connected_at(event["t_ns"]))
-            self._fault_ns = event["t_ns"]
+            self._begin(self._model.stop(event["stop"]), event["t_ns"])
         elif is_a(event, ProcessExited) and "broker" in event:
             self._departed.difference_update(self._connected.pop(event["broker"], ()))
             self._unanswered.pop(event["broker"], None)
+
+    def _begin(self, member: Member, t_ns: int) -> None:
+        self._producers.begin(member, self._connected_at(t_ns))
+        self._readers.begin(member)
+        self._fault_ns = t_ns
 
     def _is_recovering(self) -> bool:
         return self._model.needs_checks or any(stop.over_ns == inf for stop in self._model.open_stops)
@@ -206,14 +237,20 @@ class Sampler:
             await self._record(even_if_unchanged=True)
 
     async def before_report(self) -> None:
-        """Bring the losses and the producers' gaps up to date.
+        """Bring the losses, the producers' gaps and the groups' readings up to date.
 
-        Just after a recovery, a producer is still looking for the new leaders. Wait for it, up to a second.
+        Just after a recovery, a client is still looking for the new leaders. Wait for it, up to a second.
         """
         await self._record()
-        while self._has_ongoing_gap and self._has_just_recovered():
+        is_first = True  # it takes two samples to tell that a reader is stalled
+        while (self._readers.is_undecided and is_first) or (self._awaits_clients and self._has_just_recovered()):
             await trio.sleep(FIRST_PAUSE_S)
             await self._record()
+            is_first = False
+
+    @property
+    def _awaits_clients(self) -> bool:
+        return self._has_ongoing_gap or self._readers.is_undecided
 
     def _has_just_recovered(self) -> bool:
         outages = self._model.outages
@@ -227,10 +264,13 @@ class Sampler:
                 while await self._changes_within(FIRST_PAUSE_S) or self._log.backlog.is_waiting:
                     pass
             changed_s, pause_s = trio.current_time(), FIRST_PAUSE_S
+            is_late = False
             while not self._brokers.stopping:
-                await self._record()
+                await self._record(only_for_readers=is_late)
                 lasts_s = AFTER_CHANGE_S if self._is_recovering() or self._has_ongoing_gap else AFTER_RECOVERY_S
-                is_over, pause_s = trio.current_time() - changed_s > lasts_s, min(2 * pause_s, PAUSE_MAX_S)
+                elapsed_s, pause_s = trio.current_time() - changed_s, min(2 * pause_s, PAUSE_MAX_S)
+                is_late = elapsed_s > lasts_s
+                is_over = is_late and not (self._readers.is_watching and elapsed_s < READERS_WITHIN_S)
                 if is_over or self._changed.is_set() or await self._changes_within(pause_s):
                     break
 
@@ -240,7 +280,7 @@ class Sampler:
             await self._changed.wait()
         return self._changed.is_set()
 
-    async def _record(self, *, even_if_unchanged: bool = False) -> None:
+    async def _record(self, *, even_if_unchanged: bool = False, only_for_readers: bool = False) -> None:
         began_ns = self._recorded_ns = time.monotonic_ns()
         sample = _shortened(await self.take(RECORDED_PARTITIONS_MAX))
         self._lost_acks.check_stale_leaders()
@@ -248,17 +288,17 @@ class Sampler:
         self._has_ongoing_gap = any(map(_may_change, delays))
         has_content = delays or any(logs["partitions"] for logs in sample["logs"])
         content = [{**logs, "t_ns": 0} for logs in sample["logs"]], sample["groups"], sample["producers"]
-        if has_content and (even_if_unchanged or content != self._recorded):
+        news = {name: new for name, new in self._readings.items() if new != self._recorded_readings(name)}
+        self._readings = {}
+        if news:
+            sample["readings"] = news
+        if news or (has_content and not only_for_readers and (even_if_unchanged or content != self._recorded)):
             self._recorded = content
-            self._log.emit(
-                BrokersSampled(
-                    event="brokers_sampled",
-                    t_ns=began_ns,
-                    logs=sample["logs"],
-                    groups=sample["groups"],
-                    producers=sample["producers"],
-                )
-            )
+            self._log.emit(BrokersSampled(event="brokers_sampled", t_ns=began_ns, **sample))
+
+    def _recorded_readings(self, name: str) -> dict[str, GroupReading] | None:
+        member = self._model.stops.get(name) or self._model.faults.get(name)
+        return member and member.readers
 
 
 def _may_change(delays: Delays) -> bool:
@@ -281,7 +321,7 @@ def _shortened(sample: Sample) -> Sample:
         size = 1 + len(group["offsets"]) + sum(1 + len(member["partitions"]) for member in group["members"])
         if entries + size <= RECORDED_GROUP_ENTRIES_MAX:
             groups[name], entries = group, entries + size
-    return {
+    shortened: Sample = {
         "logs": [
             {**logs, "partitions": {name: logs["partitions"][name] for name in kept if name in logs["partitions"]}}
             for logs in sample["logs"]
@@ -289,3 +329,6 @@ def _shortened(sample: Sample) -> Sample:
         "groups": groups,
         "producers": sample["producers"],
     }
+    if more := sorted(sample["groups"].keys() - groups.keys()):
+        shortened["more_groups"] = more
+    return shortened

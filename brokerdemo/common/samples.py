@@ -5,7 +5,7 @@ while a page is open, and around each fault for its replay. A partition is writt
 """
 
 from collections.abc import Iterable, Sequence
-from typing import Final, Literal, NotRequired, TypedDict
+from typing import Final, Literal, NamedTuple, NotRequired, TypedDict
 
 from brokerdemo.common.durations import NS_PER_MS
 from brokerdemo.common.moments import STALL_NS
@@ -15,6 +15,8 @@ LogSample = tuple[int, int, int, list[tuple[int, int]]]
 """A replica's log start offset, log end offset and high watermark, and its latest `[leader epoch, start offset]`."""
 EPOCHS_MAX: Final = 6
 NAMED_PARTITIONS_MAX: Final = 50
+READ_NS: Final = 100 * NS_PER_MS
+"""Reads within this time are reported as one, so a shorter wait of a consumer is not measured."""
 
 
 class BrokerLogs(TypedDict):
@@ -52,15 +54,19 @@ class GroupReading(TypedDict):
     stalled_ms: float
     """The longest time for which the group read nothing of a partition that had records for it; 0 if it never did."""
     partitions: list[str]
-    """Up to 50 partitions with such a stall, the longest first."""
+    """Up to 50 partitions that are stalled, or were for at least half that time. The worst comes first."""
     is_ongoing: bool
     """Whether the group is stalled now."""
     peak_lag: int
-    """The most records that were written and that the group had yet to read, over all its partitions."""
+    """The highest lags of the partitions that were behind together, added up. Without a stall, the usual lag."""
     caught_up_ms: float | None
     """When the lag was back to normal; 0 if it never left that. Null until then."""
     read_again: int | None
     """The records that the brokers have sent to the group once more. Null if that is not known."""
+    reading_ms: NotRequired[float | None]
+    """After a stall: when the group read all those partitions again. Null until then."""
+    client_id: NotRequired[str]
+    """Present if the stalled consumer may belong to another group or to none, because others have this client id."""
     is_gone: NotRequired[bool]
     """True if the group has no members now."""
 
@@ -166,7 +172,7 @@ class ProducerSample(TypedDict):
     partitions: NotRequired[list[str]]
     """The first 50 partitions that have acknowledged its writes."""
     ongoing_gaps: NotRequired[dict[str, float]]
-    """The length in ms of each silence that has not ended, for up to 50 partitions. Absent if there is none."""
+    """The length in ms of the 50 longest silences that have not ended, by partition. Absent if there is none."""
     backlog: NotRequired[dict[str, int]]
     """By partition, the records that have waited for an acknowledgement for 0.1 s or more, including those that are
     not sent yet. Only the dashboard's demo producer reports this."""
@@ -183,6 +189,10 @@ class Sample(TypedDict):
     logs: list[BrokerLogs]
     groups: dict[str, GroupSample]
     producers: dict[str, ProducerSample]
+    readings: NotRequired[dict[str, dict[str, GroupReading]]]
+    """In a recorded sample: the readings that have changed, by the id of their fault or stop, and by group id."""
+    more_groups: NotRequired[list[str]]
+    """The ids of the groups for which a recorded sample has no room."""
 
 
 class Wait(TypedDict):
@@ -231,6 +241,41 @@ class Writes(TypedDict):
     """The rejected batch that had waited longest. If its producer retries it, it waits longer still."""
 
 
+class Read(NamedTuple):
+    """Consecutive responses that a consumer has read. The first five fields are about the first of them."""
+
+    first_ns: int
+    offset: int
+    lag: int
+    stamped_ns: int
+    """The timestamp of the first record, if this read has ended a pause; else 0."""
+    written_ns: int
+    """The same, but not before the leader is known to have lacked that record."""
+    last_ns: int
+    end_offset: int
+    left: int
+    """The lag after the last response."""
+
+
+class CursorSample(TypedDict):
+    """The consecutive fetches of one partition on one connection. `pid` is the broker's, and `address` the client's."""
+
+    partition: str
+    client_id: str
+    address: str
+    pid: int
+    is_open: bool
+    first_ns: int
+    start: tuple[int, int] | None
+    """The time and the offset of the first fetch since the previous sample."""
+    asked_ns: int
+    limit: int
+    """The offset before which the records that were sent end."""
+    sent_ns: int
+    """When the latest response left, if it has records and no fetch has followed it; else 0."""
+    reads: list[Read]
+
+
 class BrokerSample(TypedDict):
     """One broker's reply to the supervisor."""
 
@@ -239,6 +284,9 @@ class BrokerSample(TypedDict):
     """Null while the broker is fenced."""
     writes: list[Writes]
     unanswered: list[Unanswered]
+    cursors: list[CursorSample]
+    ends: dict[str, int]
+    """The log end offsets of the partitions that it leads."""
     log_starts: dict[str, tuple[int, int]]
     """The leader epoch and the log start offset of the partitions that it leads, unless that offset is 0."""
     connected: list[str]

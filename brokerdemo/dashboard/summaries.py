@@ -23,7 +23,7 @@ from brokerdemo.dashboard.record import Record
 from brokerdemo.faults.active import named_clients
 from brokerdemo.faults.kinds import kind_of
 from brokerdemo.observe.broker_stops import cells
-from brokerdemo.observe.fault_chart import stages_of_repair
+from brokerdemo.observe.fault_chart import NOT_YET, stages_of_readers, stages_of_repair
 from brokerdemo.observe.fault_report import RETURNING, STAGES, FaultReport
 from brokerdemo.observe.model.fault import Fault
 from brokerdemo.observe.statements import answers, measurements
@@ -46,7 +46,7 @@ _OUTCOMES: Final = {
 }
 """What a row shows in place of a recovery time."""
 _LOSSES: Final = (t.RecordsLost, t.TransactionLost, t.OffsetsLost, t.NoLoss)
-_ANSWERS: Final = (*_LOSSES, t.PartitionsOut, t.ProducerGap, t.Probed, t.ProducerSilent, t.GroupsOut)
+_ANSWERS: Final = (*_LOSSES, t.PartitionsOut, t.ProducerGap, t.GroupStalled, t.Probed, t.ProducerSilent, t.GroupsOut)
 """The results of `timeline` that the line below the grid has, the most important first."""
 
 
@@ -140,6 +140,7 @@ def _moments(reports: Sequence[FaultReport], recovery: t.Recovery, outcome: str)
     moments.append(("outcome", outcome) if recovery.verdict in _OUTCOMES else (WRITABLE, _when(recovery.ms)))
     if replicated := measurements.replicated(reports):
         moments.append((REPLICATED, _when(replicated.ms)))
+    moments += [(stage.detail.removesuffix(NOT_YET), _when(stage.end_ms)) for stage in stages_of_readers(reports)]
     if recovery.overlapping:
         moments.append(("overlapping faults", some(recovery.overlapping)))
     return moments

@@ -5,20 +5,24 @@ not apply says why.
 """
 
 from collections.abc import Mapping, Sequence
+from math import inf
 from typing import Final, NamedTuple
 
+from brokerdemo.common.durations import NS_PER_MS
 from brokerdemo.common.events import in_display_order, is_internal, partition_name
 from brokerdemo.common.moments import WRITABLE
 from brokerdemo.common.plurals import plural, some
 from brokerdemo.common.process_names import processes_name
 from brokerdemo.observe.fault_report import LABELS, STAGES, FaultReport
-from brokerdemo.observe.statements.measurements import awaits_failover
+from brokerdemo.observe.statements import answers
+from brokerdemo.observe.statements.measurements import Reports, awaits_failover, faults_among
 from brokerdemo.observe.statements.types import Recovery, RecoveryVerdict
 lazy from brokerdemo.faults.active import named_clients
 lazy from brokerdemo.faults.kinds import PowerCut, is_znode_deletion, kind_of
 
 # These repeat `znodes`, which is too slow to import for `brokerdemo kill`.
 MASTER, WORKERS = "/master", "/workers"
+NOT_YET: Final = ": not yet"
 _DETECTED: Final = {
     "certificate": "{znode} is gone: the process exited",
     "session_timeout": "{znode} is gone: session timeout",
@@ -108,6 +112,30 @@ def stages_of(fault: FaultReport, recovery: Recovery) -> list[Stage]:
     # `recovery.ms` is None for a fault that is judged by its stages alone, if none of them has a time.
     if recovery.verdict is RecoveryVerdict.RECOVERED and (recovery.ms or 0) > start_ms and not recovery.overlapping:
         stages.append(Stage("writable", start_ms, recovery.ms, WRITABLE))
+    return stages
+
+
+def stages_of_readers(reports: Reports) -> list[Stage]:
+    """Return the rows of the group with the worst stall. It has found no coordinator if it has kept its own."""
+    worst = next((each for each in answers.stalled_groups(reports) if each.ms and each.client_id is None), None)
+    if worst is None:
+        return []
+    group, t0_ns = worst.subjects[0], reports[0]["t_ns"]
+    rows: dict[str, tuple[float | None, str]] = {}
+    for fault in faults_among(reports):
+        later_ms = (fault["t_ns"] - t0_ns) / NS_PER_MS
+        for impact in (impact for impact in fault["groups"] if impact["group"] == group):
+            if (found_ms := impact["resumed_ms"]) is not None:
+                rows["found"] = later_ms + found_ms, "has found its coordinator"
+            if (assigned_ms := impact.get("assigned_ms")) is not None:
+                rows["assigned"] = later_ms + assigned_ms, "has its partitions"
+    reading_ms = None if worst.is_stalled else answers.users_of(reports, t0_ns)["readers"][group].get("reading_ms")
+    rows["reading"] = reading_ms, "reads again"
+    rows["caught_up"] = worst.caught_up_ms, "has caught up"
+    stages, start_ms = [], 0.0
+    for name, (end_ms, detail) in sorted(rows.items(), key=lambda row: row[1][0] or inf):
+        stages.append(Stage(name, start_ms, end_ms, f"group {group} {detail}{NOT_YET if end_ms is None else ''}"))
+        start_ms = end_ms or start_ms
     return stages
 
 

@@ -46,6 +46,8 @@ class GroupImpact(TypedDict):
     """When the first member could commit offsets again; null if the group kept its coordinator."""
     still_ms: int | None
     """The longest time for which a rebalance left some of the group's partitions without a consumer."""
+    assigned_ms: NotRequired[float]
+    """When the members had their partitions after that rebalance."""
     group: str
     protocol: str
     """`classic` or `consumer`."""

@@ -8,7 +8,7 @@ from brokerdemo.common.plurals import some
 from brokerdemo.common.process_names import processes_name
 from brokerdemo.common.suggestions import suggest
 from brokerdemo.observe import broker_stops, reassignment_chart
-from brokerdemo.observe.fault_chart import Stage, has_chart, headline, stages_of
+from brokerdemo.observe.fault_chart import Stage, has_chart, headline, stages_of, stages_of_readers
 from brokerdemo.observe.fault_report import RETURNING, FaultReport, IncidentReport, MemberReport, Row, StopReport
 from brokerdemo.observe.statements import answers, measurements
 from brokerdemo.observe.statements import types as t
@@ -52,10 +52,12 @@ class Timeline(NamedTuple):
     moves: Sequence[Sequence[Stage]] = ()
     loads: Sequence[str] = ()
     """If replicas have moved: a chart for each reassignment, and a table of the brokers' replicas and leaders."""
+    readers: Sequence[Stage] = ()
+    """The chart of the consumer group with the worst stall."""
 
     @property
     def charts(self) -> list[Sequence[Stage]]:
-        return [chart for chart in (self.stages, *self.moves) if chart]
+        return [chart for chart in (self.stages, self.readers, *self.moves) if chart]
 
 
 def summary_of(command: Reports, incident: IncidentReport | None = None) -> Timeline:
@@ -166,7 +168,8 @@ def _without_list(command: Reports, reports: Reports, incident: IncidentReport |
     rows = [row for report in reports if "stop" in report for row in report["stops"]]
     fault = next(iter(faults_among(reports if stages else command)), None)
     table = broker_stops.table(rows) if rows else []
-    return Timeline(fault, first.get("t_ns", 0), heading, tag, stages, [], [], command[0].get("repair", ()), table)
+    timeline = Timeline(fault, first.get("t_ns", 0), heading, tag, stages, [], [], command[0].get("repair", ()), table)
+    return timeline._replace(readers=stages_of_readers(reports))
 
 
 def headline_of_stop(report: StopReport) -> str:

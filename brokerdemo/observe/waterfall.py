@@ -26,7 +26,7 @@ BAR_MIN_W, BAR_MAX_W = 11, 44
 _NO_BREAK = "\N{NO-BREAK SPACE}"
 _ROLES = {
     **dict.fromkeys(("detected", "writable", "delay"), "warn"),
-    **dict.fromkeys(("controller", "reassigned", "new_leader"), "accent"),
+    **dict.fromkeys(("controller", "reassigned", "new_leader", "found", "assigned"), "accent"),
 }
 
 
@@ -162,6 +162,7 @@ LIST_LEFT = 155
 TOP = 70
 
 _LOOKS_LIKE = {"new_leader": "reassigned", "repaired": "in_sync", "cancelled": "warn"}
+_LOOKS_LIKE |= {"found": "controller", "assigned": "reassigned", "reading": "serving", "caught_up": "in_sync"}
 _STYLE = """
   svg { color-scheme: light dark; }
   text { font: 13px ui-monospace, SFMono-Regular, Menlo, Consolas, monospace; fill: #1f2328; }

@@ -25,6 +25,7 @@ from brokerdemo.broker.replication.replica import Replica
 from brokerdemo.broker.replication.replica_manager import ReplicaManager
 from brokerdemo.broker.serving.client_notices import ClientNotices
 from brokerdemo.broker.serving.connection import PendingResponse
+from brokerdemo.broker.serving.consumer_activity import ConsumerActivity
 from brokerdemo.broker.serving.producer_activity import ProducerActivity
 from brokerdemo.broker.serving.request_log import RequestLog
 from brokerdemo.broker.settings.definitions import LEGACY_API_VERSIONS, TRANSACTION_VERSION
@@ -98,6 +99,7 @@ class KafkaApis:
     producer_ids: ProducerIds = field(default_factory=ProducerIds)
     rejected: RejectedBatches = field(default_factory=partial(RejectedBatches, monotonic_ms))
     producer_activity: ProducerActivity = field(default_factory=ProducerActivity)
+    consumer_activity: ConsumerActivity = field(default_factory=ConsumerActivity)
     produces: InOrder = field(default_factory=InOrder)
     commits: InOrder = field(default_factory=InOrder)
     sasl_users: Collection[str] = ()

@@ -34,7 +34,7 @@ from brokerdemo.cluster.processes.child import Child, Process, ZygoteClient, rea
 from brokerdemo.cluster.replies import BrokerExit
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.event_types import DiskFailed, Event, FaultInjected, LostBy, ProcessExited
-from brokerdemo.common.samples import BrokerSample, Writes
+from brokerdemo.common.samples import BrokerSample, CursorSample, Writes
 from brokerdemo.common.suggestions import suggest
 from brokerdemo.faults.active import lasting_fault
 from brokerdemo.faults.kinds import LoseDisk, kind_of
@@ -340,7 +340,7 @@ class LocalBroker(Process):
                 self._brokers.receive_sample(self.broker_id, message["sample"])
                 return
             if "last_writes" in message:
-                self._brokers.receive_writes(message["last_writes"])
+                self._brokers.receive_writes(message["last_writes"], message["cursors"])
                 return
             if not (isinstance(message["event"], str) and isinstance(message["t_ns"], int)):
                 raise TypeError
@@ -391,7 +391,7 @@ class LocalBrokers:
         """
         self.receive_sample: Callable[[int, BrokerSample | None], None]
         """A callback set by `Sampler`, which gets a broker's id and its sample."""
-        self.receive_writes: Callable[[list[Writes]], None]
+        self.receive_writes: Callable[[list[Writes], list[CursorSample]], None]
         """Another one, which gets the last counts of a broker that shuts down."""
         self.note_outside_signal: Callable[[LocalBroker, bool, int], None]
         """A callback set by `Stops`, which gets a broker and the arguments of its `Child.on_outside_signal`."""

@@ -47,6 +47,10 @@ A wait is observed, and a silence is not a wait. A broker times each batch until
 the process, after any injected delay (`broker/serving/producer_activity.py`). Where no batch arrives, the report only
 says for how long. Nothing is inferred from a producer's usual pace.
 
+A stall is observed too. A broker follows each consumer's fetch offsets (`broker/serving/consumer_activity.py`). The
+supervisor joins them across leaders and members (`readers.py`), and compares each wait with the group's own pace before
+the fault (`reader.py`).
+
 A moment is decided at a check. 50 ms after a change, the supervisor reads the znodes, has the prober write to each of
 its partitions, and emits `partitions_checked` (`cluster/partition_checks.py`). If no partition is then in an outage,
 clients can write again after each fault that has had the time to act: a fault that can end a session gets one session

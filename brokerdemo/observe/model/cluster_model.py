@@ -140,6 +140,7 @@ class ClusterModel:
             for member in (*self.latest, *self.open_stops):
                 # Waits are measured once for a command such as `kill 1 2`, under the id of its first fault.
                 member.note_clients(event, self.latest[0].id if isinstance(member, Fault) else member.id)
+            self._note_readings(event, update)
         elif is_a(event, ev.ZnodesRead) and not self.state.counts_all_acks and self.incident.recovered_ns == inf:
             for member in self.incident:  # a broker that the supervisor has not started may have joined
                 member.counts_acks = False
@@ -170,6 +171,16 @@ class ClusterModel:
             if fault.failover.phase is not Phase.DONE and fault.failover.partitions.is_affected_by(change):
                 return True
         return False
+
+    def _note_readings(self, sample: ev.BrokersSampled, update: Update) -> None:
+        """Apply what a sample says about the groups. The faults of one command share the readings of the first."""
+        for name, readers in sample.get("readings", {}).items():
+            if (stop := self.stops.get(name)) is not None:
+                stop.readers = readers
+                update.stops = [*dict.fromkeys([*update.stops, stop])]
+            elif (first := self.faults.get(name)) is not None:
+                for fault in filter(None, map(self.faults.get, first.injected.get("injected_with", [name]))):
+                    fault.readers, update.touched[fault.id] = readers, fault
 
     def _note_fencing(self, event: BaseEvent, update: Update) -> None:
         if is_a(event, ev.BrokerFenced) and update.changes:

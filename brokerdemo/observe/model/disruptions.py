@@ -1,7 +1,7 @@
 """When a fault or a stop kept a producer from writing to a partition. A silence counts only from such a time on."""
 
 from collections import Counter, defaultdict
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from functools import cached_property
 from typing import Final
 
@@ -65,8 +65,11 @@ class Disruptions:
             for fault in self._faults
             if f"client:{client_id}" in fault.injected.get("peers", ()) or may_stall_writes(fault.injected)
         )
-        periods = (*self._by_partition[partition], *of_links)
-        return [part for period in periods if (part := range(max(period.start, from_ns), min(period.stop, to_ns)))]
+        return [*self.outages_between(partition, from_ns, to_ns), *_parts(of_links, from_ns, to_ns)]
+
+    def outages_between(self, partition: str, from_ns: int, to_ns: int) -> list[range]:
+        """Return the parts of a partition's outages between two times, in order."""
+        return sorted(_parts(self._by_partition[partition], from_ns, to_ns), key=lambda part: part.start)
 
     @cached_property
     def _by_partition(self) -> defaultdict[str, list[range]]:
@@ -75,3 +78,7 @@ class Disruptions:
             if outage.began_ns <= self.over_ns:
                 outages[str(outage.key)].append(range(outage.began_ns, outage.ended_ns))
         return outages
+
+
+def _parts(periods: Iterable[range], from_ns: int, to_ns: int) -> list[range]:
+    return [part for period in periods if (part := range(max(period.start, from_ns), min(period.stop, to_ns)))]

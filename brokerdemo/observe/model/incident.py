@@ -13,7 +13,7 @@ from math import inf
 
 from brokerdemo.common.durations import NS_PER_MS
 from brokerdemo.common.event_types import BrokersSampled
-from brokerdemo.common.samples import Gap, Silence, delays_of
+from brokerdemo.common.samples import Gap, GroupReading, Silence, delays_of
 from brokerdemo.observe.model.state import State
 
 
@@ -40,6 +40,7 @@ class Member(ABC):
         self.gaps: dict[str, Gap] = {}
         """The longest wait of each producer, by client id."""
         self.silences: dict[str, Silence] = {}
+        self.readers: dict[str, GroupReading] = {}
         self.written: set[str] = set()
         """The partitions of the producers that some sample has shown writing or waiting."""
 
@@ -65,7 +66,8 @@ class Member(ABC):
 
     def note_clients(self, sample: BrokersSampled, measured_as: str) -> None:
         """Apply the delays that a sample has for an id. It forgets a producer after some minutes, and those remain."""
-        self.group_ids = self.group_ids.union(sample["groups"] if sample["t_ns"] < self.shared_over_ns else ())
+        if sample["t_ns"] < self.shared_over_ns:
+            self.group_ids = self.group_ids.union(sample["groups"], sample.get("more_groups", ()))
         for name, producer in sample["producers"].items():
             self.gaps.pop(name, None)
             self.silences.pop(name, None)

@@ -4,7 +4,7 @@ A wait is that of one record, which a broker has seen. A silence is a time witho
 an outage or a cut. No broker can tell whether a silent producer has anything to write, so a silence is never a wait.
 """
 
-from collections import Counter, deque
+from collections import Counter, defaultdict, deque
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
@@ -37,7 +37,8 @@ SENT_WITHIN_NS: Final = 500 * NS_PER_MS
 RETURNS_WITHIN_NS: Final = 60 * NS_PER_S
 """For how long after the recovery a silence keeps the longest wait from being final."""
 FORGET_AFTER_NS: Final = 300 * NS_PER_S
-PRODUCERS_MAX: Final = 100
+KNOWN_MAX, IDLE_MAX = 10_000, 100
+"""How many producers are followed, and how many a sample has besides all that a fault or a stop has delayed."""
 
 
 @dataclass(slots=True)
@@ -127,10 +128,14 @@ class Producers:
     def sample(
         self, now_ns: int, measured: Sequence[Disruptions], unanswered: Sequence[Unanswered], departed: Collection[str]
     ) -> dict[str, ProducerSample]:
-        """Return the most recent producers, and forget the others. The `departed` have closed their connections."""
+        """Return the delayed producers and the most recent ones. The `departed` have closed their connections."""
+        waits = defaultdict[str, dict[str, Wait]](dict)
         for batch in unanswered:
+            waits[batch["client_id"]][batch["partition"]] = batch["wait"]
             self._producers.setdefault(batch["client_id"], _Producer(batch["client_id"], now_ns))
-        latest = sorted(self._producers.items(), key=lambda item: item[1].answered_ns)[-PRODUCERS_MAX:]
+        latest = sorted(self._producers.items(), key=lambda item: (bool(item[1].longest), item[1].answered_ns))[
+            -KNOWN_MAX:
+        ]
         is_lasting = any(during.over_ns > now_ns for during in measured)
         self._producers = {
             name: producer for name, producer in latest if is_lasting or now_ns - producer.answered_ns < FORGET_AFTER_NS
@@ -144,10 +149,11 @@ class Producers:
                 acks=producer.acks,
                 partitions=first_partitions(producer.acked_ns),
             )
-            waits = {write["partition"]: write["wait"] for write in unanswered if write["client_id"] == name}
             for during in measured:
-                _add_delays(sample, producer, during, waits, has_left=name in departed)
+                _add_delays(sample, producer, during, waits[name], has_left=name in departed)
             producer.longest = {key: producer.longest[key] for key in sample.get("delays", ())}
+        for name in [name for name, sample in samples.items() if "delays" not in sample][:-IDLE_MAX]:
+            del samples[name]
         return samples
 
 
@@ -215,7 +221,7 @@ def _add_delays(
     sample.setdefault("delays", {})[member.id] = delays
     if isinstance(member, Fault):
         sample["longest_gap"] = gap
-    if stalled := first_partitions(partition for partition, ns in silent.items() if ns > STALL_NS):
+    if stalled := first_partitions(name for name, ns in silent.most_common(NAMED_PARTITIONS_MAX) if ns > STALL_NS):
         sample["ongoing_gaps"] = {partition: _ms(silent[partition]) for partition in stalled}
 
 

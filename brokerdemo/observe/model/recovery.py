@@ -76,7 +76,8 @@ def note_group(fault: Fault, event: GroupResumed | GroupStoodStill, state: State
         return
     if event["event"] == "group_stood_still" and _has_caused_rebalance(fault, event["group"]):
         impact = _impact_on_group(fault, event)
-        impact["still_ms"] = max(event["ms"], impact["still_ms"] or 0)
+        if event["ms"] > (impact["still_ms"] or 0):
+            impact["still_ms"], impact["assigned_ms"] = event["ms"], fault.ms(event["t_ns"])
     elif event["event"] == "group_resumed" and _has_moved_coordinator(fault, event, state):
         impact = _impact_on_group(fault, event)
         if impact["resumed_ms"] is None:

@@ -76,6 +76,7 @@ def users_report(member: Member, state: State, shown: Sequence[Interval], facts:
         "may_hide_waits": facts.hides_waits,
         "silences": dict(sorted(silences.items())),
         "groups": _of_groups(during, state, member),
+        "readers": member.readers,
         "written": in_display_order(member.written),
     }
 

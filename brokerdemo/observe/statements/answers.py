@@ -13,7 +13,15 @@ from typing import Final, Literal
 from brokerdemo.common.durations import NS_PER_MS
 from brokerdemo.common.event_types import CommitsLost, Lost
 from brokerdemo.common.events import in_display_order
-from brokerdemo.common.samples import Gap, Silence, as_ended, is_final, longest_with_others
+from brokerdemo.common.samples import (
+    NAMED_PARTITIONS_MAX,
+    Gap,
+    GroupReading,
+    Silence,
+    as_ended,
+    is_final,
+    longest_with_others,
+)
 from brokerdemo.observe.fault_report import GroupOutage, PartitionOutage, UsersReport
 from brokerdemo.observe.statements import measurements
 from brokerdemo.observe.statements import types as t
@@ -26,6 +34,7 @@ SIMILAR_MS: Final = 500
 """Outages share a statement if they differ by less than this, or by less than half of the longest."""
 STATEMENTS_MAX: Final = 3
 """The number of statements about outages, and about producers."""
+STALLED_GROUPS_MAX: Final = 10
 NOTABLE_MS: Final = 1_000
 """A second figure about the same client is mentioned only if it exceeds the first by this much."""
 HEARTBEAT_MS: Final = 5_000
@@ -73,6 +82,7 @@ def users_of(reports: Reports, t0_ns: int = 0) -> UsersReport:
         "may_hide_waits": any(each.get("may_hide_waits") for each in users),
         "silences": {name: _longest_silence(own, silences[-1].get(name)) for name, own in _by_name(silences)},
         "groups": {name: max(own, key=_rank_of_group) for name, own in _by_name(groups)},
+        "readers": {name: _whole_reading(own) for name, own in _by_name(_readings(reports, t0_ns))},
         "written": in_display_order({name for each in users for name in each.get("written", ())}),
     }
 
@@ -80,6 +90,35 @@ def users_of(reports: Reports, t0_ns: int = 0) -> UsersReport:
 def _by_name[V](of_members: Sequence[Mapping[str, V]]) -> Iterator[tuple[str, list[V]]]:
     for name in sorted(set[str]().union(*of_members)):
         yield name, [values[name] for values in of_members if name in values]
+
+
+def _readings(reports: Reports, t0_ns: int) -> list[dict[str, GroupReading]]:
+    """Return the readings of each command once, with times that count from `t0_ns`."""
+    by_command: dict[object, dict[str, GroupReading]] = {}
+    for report in (report for report in reports if "users" in report):
+        command = report["stop"] if "stop" in report else report.get("injected_with", [report["fault"]])[0]
+        readings = by_command[command] = {}
+        for name, reading in report["users"].get("readers", {}).items():
+            readings[name] = shifted = reading.copy()
+            for field in ("caught_up_ms", "reading_ms"):
+                if ms := reading.get(field):
+                    shifted[field] = round(ms + (report["t_ns"] - t0_ns) / NS_PER_MS, 3)
+    return list(by_command.values())
+
+
+def _whole_reading(readings: Sequence[GroupReading]) -> GroupReading:
+    """Return a group's longest stall among several commands, with the highest lag, and when the last lag was gone."""
+    ordered = sorted(readings, key=lambda reading: reading["stalled_ms"], reverse=True)
+    caught_up, again = [each["caught_up_ms"] for each in readings], [each["read_again"] for each in readings]
+    whole, notable = ordered[0].copy(), [each for each in ordered if 2 * each["stalled_ms"] >= ordered[0]["stalled_ms"]]
+    whole["partitions"] = [*dict.fromkeys(name for each in notable for name in each["partitions"])][
+        :NAMED_PARTITIONS_MAX
+    ]
+    whole["is_ongoing"] = any(reading["is_ongoing"] for reading in readings)
+    whole["peak_lag"] = max(reading["peak_lag"] for reading in readings)
+    whole["caught_up_ms"] = None if None in caught_up else max(ms or 0 for ms in caught_up)
+    whole["read_again"] = None if None in again else sum(count or 0 for count in again)
+    return whole
 
 
 def _longest_wait(waits: Sequence[Gap]) -> Gap:
@@ -115,6 +154,8 @@ def worst_of(runs: Mapping[int, Reports]) -> list[tuple[int | None, t.Measuremen
         worst.append((number if longest.subjects else None, longest))  # without subjects, no run had an outage
     if waits := [(number, gap) for number in runs for gap in gaps(runs[number])]:
         worst.append(max(waits, key=lambda pair: pair[1].ms))
+    if stalls := [(number, stalled) for number in runs for stalled in stalled_groups(runs[number])]:
+        worst.append(max(stalls, key=lambda pair: pair[1].ms))
     if silent := [(number, silence) for number in runs for silence in _silences(runs[number])]:
         worst.append(max(silent, key=lambda pair: (pair[1].state != "disconnected", pair[1].ms)))
     return worst
@@ -302,11 +343,37 @@ def _silences(reports: Reports) -> Iterator[t.ProducerSilent]:
 
 
 def _of_clients(reports: Reports) -> list[t.Measurement]:
-    """Return the longest outages of groups, the longest waits, the most important silences, and count the others."""
-    most, groups = STATEMENTS_MAX, _groups_out(users_of(reports))
+    """Return the worst stalls and outages of groups, the longest waits and the chief silences, and count the others."""
+    most, outages, stalls = STATEMENTS_MAX, users_of(reports)["groups"], stalled_groups(reports)
+    told = {group for stalled in stalls if stalled.ms and stalled.client_id is None for group in stalled.subjects}
+    groups = _groups_out({group: outage for group, outage in outages.items() if group not in told})
+    omitted = {group for each in (*stalls[STALLED_GROUPS_MAX:], *groups[most:]) for group in each.subjects}
     waits, silences = gaps(reports), sorted(_silences(reports), key=_rank_of_silence)
-    more = t.MoreProducers(len(waits[most:]), len(silences[most:]), sum(len(out.subjects) for out in groups[most:]))
-    return [*groups[:most], *waits[:most], *silences[:most], *([more] if any(more) else [])]
+    more = t.MoreProducers(len(waits[most:]), len(silences[most:]), len(omitted))
+    return [
+        *stalls[:STALLED_GROUPS_MAX],
+        *groups[:most],
+        *waits[:most],
+        *silences[:most],
+        *([more] if any(more) else []),
+    ]
+
+
+def stalled_groups(reports: Reports) -> list[t.GroupStalled]:
+    """Return a statement for each affected group, the worst first. Groups that cannot be told apart share one."""
+    users = users_of(reports, reports[0].get("t_ns", 0) if reports else 0)
+    statements: dict[object, t.GroupStalled] = {}
+    for group, reading in users["readers"].items():
+        if not (reading["stalled_ms"] or reading["read_again"]):
+            continue
+        stall = tuple(reading["partitions"]), reading["stalled_ms"], reading["is_ongoing"]
+        lag = reading["peak_lag"], reading["caught_up_ms"], reading["read_again"]
+        stalled = t.GroupStalled((), *stall, *lag, reading.get("is_gone", False), reading.get("client_id"))
+        if stalled.client_id is None and (outage := users["groups"].get(group)) and outage["ms"] > NOTABLE_MS:
+            stalled = stalled._replace(outage=next(iter(_groups_out({group: outage})), None))
+        key = group if stalled.client_id is None else stalled
+        statements[key] = stalled._replace(subjects=(*statements.get(key, stalled).subjects, group))
+    return sorted(statements.values(), key=lambda stalled: (stalled.is_stalled, stalled.ms), reverse=True)
 
 
 def _rank_of_silence(silent: t.ProducerSilent) -> tuple[bool, bool, float, str]:
@@ -320,10 +387,10 @@ def _lacks_commits(outage: GroupOutage) -> bool:
     return outage["ms"] > outage["no_coordinator_ms"] + NOTABLE_MS
 
 
-def _groups_out(users: UsersReport) -> list[t.GroupsOut]:
+def _groups_out(outages: Mapping[str, GroupOutage]) -> list[t.GroupsOut]:
     """Return the longest outage of each consumer group, the longest first. Similar ones share a statement."""
     statements: dict[object, t.GroupsOut] = {}
-    for group, outage in sorted(users["groups"].items(), key=lambda item: _severity(item[1]), reverse=True):
+    for group, outage in sorted(outages.items(), key=lambda item: _severity(item[1]), reverse=True):
         ms, without_ms, resumed = outage["ms"], outage["no_coordinator_ms"], outage.get("resumed_ms", 0)
         no_commits_ms = ms if _lacks_commits(outage) else None
         if not (without_ms or no_commits_ms):

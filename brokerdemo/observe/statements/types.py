@@ -290,6 +290,26 @@ class GroupsOut(NamedTuple):
     """When the first heartbeat of a member reached the new coordinator, if that was much later."""
 
 
+class GroupStalled(NamedTuple):
+    """By the brokers: what a fault or a stop has meant for the readers of these groups."""
+
+    subjects: Names
+    partitions: Names
+    ms: float
+    is_stalled: bool
+    peak_lag: int
+    caught_up_ms: float | None
+    read_again: int | None
+    is_gone: bool = False
+    client_id: str | None = None
+    """If it is not known whether the stalled consumer is in one of these groups, or in which."""
+    outage: GroupsOut | None = None
+
+    @property
+    def is_ongoing(self) -> bool:
+        return self.caught_up_ms is None
+
+
 class OutageLasted(NamedTuple):
     """By the supervisor: the longest of these partitions' outages. If `is_slow`, only the prober's waits show it."""
 
@@ -606,6 +626,7 @@ Measurement = (
     | Probed
     | ProducerSilent
     | GroupsOut
+    | GroupStalled
     | MoreProducers
 )
 Condition = (

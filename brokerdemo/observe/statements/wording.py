@@ -412,6 +412,8 @@ def _measurement(measurement: t.Measurement, most: int) -> str:
             return _not_shown(measurement)
         case t.GroupsOut():
             return _groups_out(measurement, most)
+        case t.GroupStalled():
+            return _group_stalled(measurement, most)
         case t.OutageLasted(names, began_ms, ms, is_slow):
             effect = "kept writes waiting over 1 s during" if is_slow else "took no writes for"
             length = f"{_inflect('[|up to ]', names)}{readable_ms(ms)}"
@@ -505,13 +507,39 @@ def _silence(silent: t.ProducerSilent, most: int) -> str:
     return f"{nothing} from {silent.producer}{where} for {length}"
 
 
-def _groups_out(out: t.GroupsOut, most: int) -> str:
+def _group_stalled(stalled: t.GroupStalled, most: int) -> str:
+    who, again = f"group {some(stalled.subjects, most)}", plural(stalled.read_again or 0, "record")
+    if stalled.client_id is not None:
+        whose = f"of one of the groups {some(stalled.subjects, most)}" if stalled.subjects[1:] else f"perhaps of {who}"
+        who = f"a consumer with the shared client id {stalled.client_id} ({whose})"
+    if not stalled.ms:
+        return f"{who} read {again} again"
+    length = f"{_inflect('[|up to ]', stalled.partitions)}{readable_ms(stalled.ms)}"
+    nothing = f"nothing of {some(stalled.partitions, most)} for {length}"
+    parts = [f"{who} has read {nothing} so far" if stalled.is_stalled else f"{who} read {nothing}"]
+    if stalled.peak_lag:
+        gone = (
+            "is not gone yet" if stalled.caught_up_ms is None else f"was gone after {readable_ms(stalled.caught_up_ms)}"
+        )
+        parts.append(f"its lag rose to {stalled.peak_lag}, and {gone}")
+    if stalled.read_again:
+        parts.append(f"{again} read again")
+    if stalled.outage:
+        parts.append(f"it {_outage_of_groups(stalled.outage)}")
+    if stalled.is_gone and stalled.is_ongoing:
+        parts.append("it has no members")
+    return "; ".join(parts)
+
+
+def _outage_of_groups(out: t.GroupsOut) -> str:
     times = {"had no coordinator": out.no_coordinator_ms, "could commit no offsets": out.no_commits_ms}
     facts = ", and ".join(f"{fact} for [|up to ]{readable_ms(ms)}" for fact, ms in times.items() if ms is not None)
-    text = f"{noun_for(len(out.subjects), 'group')} {some(out.subjects, most)} {_inflect(facts, out.subjects)}"
-    if out.is_ongoing:
-        return f"{text} so far"
-    if out.resumed_ms is None:
+    return _inflect(facts, out.subjects) + (" so far" if out.is_ongoing else "")
+
+
+def _groups_out(out: t.GroupsOut, most: int) -> str:
+    text = f"{noun_for(len(out.subjects), 'group')} {some(out.subjects, most)} {_outage_of_groups(out)}"
+    if out.is_ongoing or out.resumed_ms is None:
         return text
     return f"{text}; its first heartbeat reached the new one after {readable_ms(out.resumed_ms)}"
 

@@ -788,6 +788,14 @@ def _(more, seen):
     return False  # the witness is the only producer, so a report has none to omit
 
 
+@checks(t.GroupStalled)
+def _(stalled, seen):
+    """Check that the times are possible. `test_readers_witnessed.py` compares them with those of consumers."""
+    longest_ms = max(stalled.ms, stalled.caught_up_ms or 0)
+    is_possible = longest_ms / 1000 <= seen.ended - seen.sequence.steps[0].began
+    return is_possible and (stalled.outage is None or CHECKS[t.GroupsOut](stalled.outage, seen))
+
+
 @checks(t.GroupsOut)
 def _(out, seen):
     count = len(seen.partitions("__consumer_offsets"))

@@ -38,6 +38,7 @@ from brokerdemo.broker.replication.replica import Replica
 from brokerdemo.broker.replication.replica_fetcher import MAX_WAIT_MS
 from brokerdemo.broker.replication.replica_selector import preferred_read_replica, serves_as_follower
 from brokerdemo.broker.serving.connection import PendingResponse, handles
+from brokerdemo.broker.serving.consumer_activity import Fetch
 from brokerdemo.broker.serving.kafka_apis import KafkaApis
 from brokerdemo.broker.serving.repair_fetch import repair_response
 from brokerdemo.broker.settings.definitions import FETCH_MAX_BYTES, MESSAGE_DOWNCONVERSION
@@ -45,7 +46,7 @@ from brokerdemo.broker.storage.log_file import LogSlice
 from brokerdemo.broker.storage.segment import DamagedLogError, SegmentSlice
 from brokerdemo.broker.timers import Timer, monotonic_ms
 from brokerdemo.common.events import partition_name
-from brokerdemo.common.internal_topics import INTERNAL_TOPICS
+from brokerdemo.common.internal_topics import INTERNAL_TOPICS, OWN_TOPICS
 from brokerdemo.kafka.api.fetch import (
     FETCH,
     READ_COMMITTED,
@@ -141,6 +142,7 @@ class _Fetch:
         self._awaits_epoch = False  # whether a partition was left out, because this broker lacks its leader epoch
         self._watched: list[Replica] = []  # only for a consumer
         self._timer: Timer | None = None
+        self._fetch = Fetch(pending.connection, self._client_id, pending.arrived_ns) if self._follower < 0 else None
 
     def run(self) -> None:
         may_have_news = True
@@ -231,6 +233,8 @@ class _Fetch:
                 self._session.note_high_watermarks(response)
         elif self._rack:
             self._report_read_replicas(response)
+        if self._fetch is not None:
+            self._pending.on_sent = self._fetch.note_sent
         self._pending.answer(response)
         for replica, _, records, max_bytes, end_offset in self._unverified:
             replica.read_ahead.prepare_next(replica.log, records, max_bytes, end_offset, trio.current_time())
@@ -440,6 +444,8 @@ class _Fetch:
             max_bytes = min(max_bytes, CONVERTED_BYTES_MAX)
         look_up = log.find if self._magic is None else log.read  # a conversion cannot wait for the verification
         log_slice = look_up(asked.fetch_offset, max_bytes, end, at_least_one)
+        if self._fetch is not None and replica.topic not in OWN_TOPICS:
+            self._apis.consumer_activity.note(self._fetch, replica, asked.fetch_offset, end, log_slice)
         if log_slice is None:
             if self._follower >= 0 and replica.partition.is_level(self._follower):
                 self._up_to_date.append(replica.key)

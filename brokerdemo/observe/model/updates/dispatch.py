@@ -29,7 +29,9 @@ def apply_event(state: State, event: BaseEvent) -> list[Change]:
     elif is_a(event, ev.BrokersSampled):
         # A broker that is not live does not answer, and the groups that it coordinates still exist.
         is_complete = all(broker.state == "live" for broker in state.brokers.values())
-        state.groups = frozenset(event["groups"]).union(() if is_complete else state.groups)
+        state.groups = frozenset(event["groups"]).union(
+            event.get("more_groups", ()), () if is_complete else state.groups
+        )
     elif is_a(event, ev.RecordsLost):
         state.losses.add(event)
     elif is_a(event, ev.CommitsLost):

@@ -244,3 +244,13 @@ def test_a_rate_needs_two_samples_and_counts_only_acknowledged_records(shop):
     shop.write(400, 500, error=ErrorCode.NOT_ENOUGH_REPLICAS)
     shown = shop.sample(2_000)["shop"]
     assert (shown["records_per_s"], shown["errors"]) == (15, {"NOT_ENOUGH_REPLICAS": 2})
+
+
+def test_no_number_of_producers_hides_the_one_that_is_silent(shop):
+    others = [f"shop-{number}" for number in range(120)]
+    for client in "shop", *others:
+        shop.write(*STEADY, client=client)
+    shop.outage(30, connected=["shop", *others])
+    for client in others:
+        shop.write(100, 3_900, client=client)
+    assert "no write from shop for 4.00 s so far" in shop.said(4_000)

@@ -1,0 +1,286 @@
+"""Attributes the brokers' cursors to consumer groups, and says what each fault and stop has meant for them.
+
+A Fetch names no group. Its cursor belongs to the groups that subscribe to the topic, and have a member with its client
+id and host. If several consumers of a partition share these, each is followed separately, and a stall counts for all
+their groups, until a group commits an offset that the stalled consumer cannot have reached.
+"""
+
+from collections import Counter, defaultdict
+from collections.abc import Container, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from math import inf
+from operator import itemgetter
+from typing import Final
+
+from brokerdemo.common.durations import NS_PER_MS, NS_PER_S
+from brokerdemo.common.samples import NAMED_PARTITIONS_MAX, CursorSample, GroupReading, GroupSample, Read
+from brokerdemo.common.topic_partition import TopicPartition
+from brokerdemo.observe.model.incident import Member
+from brokerdemo.observe.model.reader import OutagesBetween, Reader, Stall
+
+AFTER_RECOVERY_NS, AFTER_OUTAGE_NS = 10 * NS_PER_S, 60 * NS_PER_S
+"""A stall may begin this late, because a consumer learns of a rebalance only with a heartbeat or a timeout."""
+WATCHES_MAX: Final = 10
+
+
+@dataclass(slots=True)
+class _Watch:
+    """The readers that were active when a fault or a stop began, by group."""
+
+    member: Member
+    readers: dict[str, list[Reader]]
+    again: Counter[Reader] = field(default_factory=Counter)
+
+    @property
+    def until_ns(self) -> float:
+        """A stall that begins after this has another cause."""
+        member, incident = self.member, self.member.incident
+        ends_ns = incident.recovered_ns + AFTER_RECOVERY_NS, member.shared_over_ns + AFTER_OUTAGE_NS
+        return min(member.next_ns, incident.next_ns, max(min(ends_ns), member.over_ns + AFTER_RECOVERY_NS))
+
+    def stalls_of(self, reader: Reader, until_ns: float) -> Iterable[Stall]:
+        """Yield the stalls in this watch, and those that follow before the reader has caught up."""
+        for stall in filter(None, (*reader.stalls, reader.present)):
+            if stall.ended_ns > self.member.t0_ns and stall.began_ns < until_ns:
+                until_ns = max(until_ns, stall.caught_up_ns or inf)
+                yield stall
+
+
+class Readers:
+    """The readers of a cluster."""
+
+    def __init__(self) -> None:
+        self._readers: defaultdict[str, list[Reader]] = defaultdict(list)
+        """By partition."""
+        self._groups: dict[str, GroupSample] = {}
+        self._beginning: list[Member] = []
+        self._watches: list[_Watch] = []
+        self.is_undecided = False
+        """True if a group with members is stalled or behind, or may turn out to be."""
+        self.is_watching = False
+        """True while a later sample may change a reading of a group that has members."""
+
+    def begin(self, member: Member) -> None:
+        """Measure a fault or a stop, from the next sample on."""
+        if member not in (*self._beginning, *(watch.member for watch in self._watches)):  # as for a second turn
+            self._beginning.append(member)
+
+    def sample(
+        self,
+        now_ns: int,
+        cursors: Sequence[CursorSample],
+        ends: Mapping[str, int],
+        groups: Mapping[str, GroupSample],
+        outages: OutagesBetween,
+    ) -> dict[str, dict[str, GroupReading]]:
+        """Apply what the brokers have reported. Return the readings that may have changed, by fault or stop."""
+        earlier = self._groups
+        self._groups = {**(earlier if self._watches or self._beginning else {}), **groups}  # a coordinator may be dead
+        self._set_periods()
+        self._replay(now_ns, cursors, earlier, outages)
+        watched = {reader for watch in self._watches for readers in watch.readers.values() for reader in readers}
+        for partition, readers in list(self._readers.items()):
+            for reader in list(readers):
+                has_members = any(map(self._has_members, reader.groups))
+                reader.look(now_ns, ends.get(partition), outages, has_members=has_members)
+                self._check_commits(reader, earlier)
+            readers[:] = [each for each in readers if each.groups and (each in watched or each.is_active(now_ns))]
+        readings = {watch.member.id: self._readings(watch) for watch in self._watches}
+        self._close_watches(now_ns, readings)
+        return readings
+
+    def keep(self, partitions: Container[TopicPartition]) -> None:
+        """Stop following the readers of partitions that no longer exist."""
+        for name in [name for name in self._readers if TopicPartition.parse(name) not in partitions]:
+            for reader in self._readers.pop(name):
+                reader.retire(reader.read_ns)
+
+    def _has_members(self, group: str) -> bool:
+        return group in self._groups and bool(self._groups[group]["members"])
+
+    def _set_periods(self) -> None:
+        for watch in self._watches:
+            until_ns = watch.until_ns
+            for reader in (reader for readers in watch.readers.values() for reader in readers):
+                reader.watched = reader.watched[0], until_ns
+
+    def _replay(
+        self, now_ns: int, cursors: Sequence[CursorSample], earlier: Mapping[str, GroupSample], outages: OutagesBetween
+    ) -> None:
+        """Apply the beginnings of cursors, their reads, and the beginnings of faults, in the order of their times."""
+        clients = defaultdict[tuple[str, str, str], set[str]](set)
+        for name, group in self._groups.items():
+            for client_id, host in {(member["client_id"], member.get("host", "")) for member in group["members"]}:
+                for topic in group["topics"]:
+                    clients[client_id, host, topic].add(name)
+        latest = {_key(cursor): cursor for cursor in cursors}
+        bound = {_key(reader.cursor): reader for readers in self._readers.values() for reader in readers}
+        for key in bound.keys() & latest.keys():
+            bound[key].cursor = latest[key]
+        steps: list[tuple[int, Member | CursorSample, Read | None]] = [(m.t0_ns, m, None) for m in self._beginning]
+        steps += [(each["start"][0], each, None) for each in cursors if each["start"] and each["is_open"]]
+        steps += [(read[0], each, Read(*read)) for each in cursors for read in each["reads"]]
+        self._beginning = []
+        for t_ns, cursor, read in sorted(steps, key=itemgetter(0)):
+            if isinstance(cursor, Member):
+                self._watch(cursor)
+                continue
+            reader = bound.get(_key(cursor))
+            if reader is None or reader.cursor is not cursor:
+                groups = clients.get((*_client(cursor), cursor["partition"].rpartition("/")[0]), set())
+                if (reader := self._reader_for(cursor, groups, t_ns, read, earlier)) is None:
+                    continue
+                bound[_key(cursor)] = reader
+            if read and (again := reader.read(read, outages)) and self._watches:
+                self._watches[-1].again[reader] += again
+
+    def _reader_for(
+        self, cursor: CursorSample, groups: set[str], t_ns: int, read: Read | None, earlier: Mapping[str, GroupSample]
+    ) -> Reader | None:
+        """Return the reader that a cursor continues at this time, or else a new one. Without a group, it has none."""
+        partition, offset = cursor["partition"], read.offset if read else (cursor["start"] or (0, 0))[1]
+        related = [each for each in self._readers[partition] if each.groups & groups or _is_same(each.cursor, cursor)]
+        if any(
+            each.cursor["pid"] != cursor["pid"] and each.cursor["first_ns"] > cursor["first_ns"] for each in related
+        ):
+            return None  # a late report of a former leader
+        commits = (_committed(known, group, partition) for group in groups for known in (earlier, self._groups))
+        is_resumption = offset >= min(commits, default=0)
+
+        def distance(reader: Reader) -> tuple[bool, bool, int]:
+            old = reader.cursor
+            return old["address"] != cursor["address"], old["pid"] == cursor["pid"], abs(reader.offset - offset)
+
+        left = [each for each in related if _may_continue(each, cursor, t_ns, offset, is_resumption=is_resumption)]
+        if (reader := min(left, key=distance, default=None)) is not None:
+            reader.groups = set(groups or reader.groups)
+            reader.move(cursor, offset)
+        elif groups:
+            self._readers[partition].append(reader := Reader(cursor, set(groups), t_ns, offset))
+        return reader
+
+    def _check_commits(self, reader: Reader, earlier: Mapping[str, GroupSample]) -> None:
+        """Rule out the groups that have committed an offset which a stalled reader cannot have reached."""
+        if (stall := reader.present) is None or reader.bound is None:
+            return
+        groups = {name for name in reader.groups if _committed(earlier, name, reader.partition) <= reader.bound}
+        if groups:
+            reader.groups, stall.groups = groups, groups & stall.groups
+            return
+        # Either it had no group, or its group has gone on from an unexpected offset, as after a reset.
+        heirs = (each.born_ns for each in self._readers[reader.partition] if each.groups & reader.groups)
+        reader.retire(min((born_ns for born_ns in heirs if born_ns > stall.began_ns), default=reader.read_ns))
+
+    def _watch(self, member: Member) -> None:
+        """Begin to measure the active readers of the groups that have members, against their pace until now."""
+        watch = _Watch(member, defaultdict(list))
+        active = [each for readers in self._readers.values() for each in readers if each.is_active(member.t0_ns)]
+        for reader in active:
+            for group in reader.groups if reader.present else filter(self._has_members, reader.groups):
+                watch.readers[group].append(reader)
+        paces, until_ns = {reader: reader.recent_pace() for reader in active}, watch.until_ns
+        for readers in watch.readers.values():
+            wait_ns = max(paces[reader].wait_ns for reader in readers)
+            for reader in readers:
+                is_watched = reader.watched[0] < member.t0_ns <= reader.watched[1] or reader.present is not None
+                reader.usual = paces[reader]._replace(wait_ns=wait_ns)
+                reader.watched = reader.watched[0] if is_watched else member.t0_ns, until_ns
+        if watch.readers:
+            self._watches = [*self._watches[1 - WATCHES_MAX :], watch]
+
+    def _readings(self, watch: _Watch) -> dict[str, GroupReading]:
+        """Return the reading of each group."""
+        until_ns, readings = watch.until_ns, {}
+        on_partition = defaultdict[str, set[Reader]](set)
+        for reader in (reader for readers in watch.readers.values() for reader in readers if reader.groups):
+            on_partition[reader.partition].add(reader)
+        for group, readers in sorted(watch.readers.items()):
+            own = [reader for reader in readers if group in reader.groups]
+            stalls = [(r, stall) for r in readers for stall in watch.stalls_of(r, until_ns) if group in stall.groups]
+            lags = {reader.partition: reader.usual.lag for reader in own}
+            reading = readings[group] = _reading(watch.member, stalls, sum(lags.values()))
+            shared = [reader for reader in own if _has_rivals(reader, on_partition[reader.partition])]
+            doubtful = [r for r, stall in stalls if len(stall.groups) > 1 or (r in shared and len(r.groups) == 1)]
+            if doubtful:
+                reading["client_id"] = doubtful[0].cursor["client_id"]
+            reading["read_again"] = None if shared else sum(watch.again[reader] for reader in own)
+            if not self._has_members(group):
+                reading["is_gone"] = True
+        return readings
+
+    def _close_watches(self, now_ns: int, readings: Mapping[str, Mapping[str, GroupReading]]) -> None:
+        """Forget the watches whose readings are final, and say whether more samples are needed."""
+        remaining = []
+        self.is_undecided = self.is_watching = False
+        for watch in self._watches:
+            behind = [reading for reading in readings[watch.member.id].values() if reading["caught_up_ms"] is None]
+            is_open = now_ns < watch.until_ns
+            readers = (reader for readers in watch.readers.values() for reader in readers)
+            is_undecided = is_open and any(reader.is_undecided for reader in readers)
+            self.is_undecided |= is_undecided or any(not reading.get("is_gone") for reading in behind)
+            self.is_watching |= self.is_undecided or is_open
+            if is_open or behind:
+                remaining.append(watch)
+        self._watches = remaining
+        oldest_ns = min((watch.member.t0_ns for watch in remaining), default=inf)
+        for reader in (reader for readers in self._readers.values() for reader in readers):
+            reader.stalls = [stall for stall in reader.stalls if (stall.caught_up_ns or inf) >= oldest_ns]
+
+
+def _key(cursor: CursorSample) -> tuple[object, ...]:
+    return cursor["pid"], cursor["address"], cursor["partition"], cursor["first_ns"]
+
+
+def _client(cursor: CursorSample) -> tuple[str, str]:
+    return cursor["client_id"], cursor["address"].rpartition(":")[0]
+
+
+def _is_same(one: CursorSample, other: CursorSample) -> bool:
+    return _client(one) == _client(other)
+
+
+def _committed(groups: Mapping[str, GroupSample], group: str, partition: str) -> int:
+    return groups[group]["offsets"].get(partition, 0) if group in groups else 0
+
+
+def _may_continue(reader: Reader, cursor: CursorSample, t_ns: int, offset: int, *, is_resumption: bool) -> bool:
+    """Return True if a reader's cursor had stopped by this time, and the reader can have gone on at this offset."""
+    old = reader.cursor
+    if old["pid"] != cursor["pid"]:  # that broker may have sent more than it could report
+        has_stopped = all(Read(*read).first_ns <= t_ns for read in old["reads"])
+        return has_stopped and is_resumption and (reader.bound is None or offset <= reader.bound)
+    has_stopped = old["asked_ns"] <= t_ns and old["asked_ns"] <= cursor["first_ns"]
+    return has_stopped and (old["address"] == cursor["address"] or (is_resumption and offset <= old["limit"]))
+
+
+def _has_rivals(reader: Reader, of_partition: set[Reader]) -> bool:
+    """Return True if the readers of a partition that may be in this one's groups cannot be told apart."""
+    rivals = [other for other in of_partition if other.groups & reader.groups]
+    return len(reader.groups) > 1 or len(rivals) > len(set[str]().union(*(other.groups for other in rivals)))
+
+
+def _reading(member: Member, stalls: Sequence[tuple[Reader, Stall]], usual_lag: int) -> GroupReading:
+    """Add up the stalls of a group. The peak lag is that of the partitions that were behind during the longest."""
+
+    def length_ns(stall: Stall) -> int:
+        return stall.ended_ns - max(stall.began_ns, member.incident_ns)
+
+    ordered = sorted(stalls, key=lambda pair: (pair[1].is_ongoing, length_ns(pair[1])), reverse=True)
+    longest = max((stall for _, stall in stalls), key=length_ns, default=None)
+    lags, caught_up = Counter[str](), [stall.caught_up_ns or inf for _, stall in stalls]
+    reading = GroupReading(
+        stalled_ms=0, partitions=[], is_ongoing=False, peak_lag=usual_lag, caught_up_ms=0, read_again=0
+    )
+    if longest is None:
+        return reading
+    for reader, stall in stalls:
+        if stall.began_ns < (longest.caught_up_ns or inf) and longest.began_ns < (stall.caught_up_ns or inf):
+            lags[reader.partition] = max(lags[reader.partition], stall.lag)
+    notable = [pair for pair in ordered if pair[1].is_ongoing or 2 * length_ns(pair[1]) >= length_ns(longest)]
+    reading["stalled_ms"] = round(length_ns(longest) / NS_PER_MS, 1)
+    reading["partitions"] = [*dict.fromkeys(reader.partition for reader, _ in notable)][:NAMED_PARTITIONS_MAX]
+    reading["is_ongoing"] = ordered[0][1].is_ongoing
+    reading["peak_lag"] = max(lags.total(), *(stall.lag for _, stall in stalls))
+    reading["reading_ms"] = None if reading["is_ongoing"] else member.ms(max(stall.ended_ns for _, stall in notable))
+    reading["caught_up_ms"] = None if inf in caught_up else member.ms(max(caught_up))
+    return reading

@@ -1,0 +1,222 @@
+"""A consumer group's stalls, lag and repeated reads, from the fetches that brokers have followed."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from brokerdemo.broker.core.replication.partition import Role
+from brokerdemo.broker.serving import consumer_activity
+from brokerdemo.broker.serving.consumer_activity import ConsumerActivity, Fetch
+from brokerdemo.observe.fault_chart import stages_of_readers
+from brokerdemo.observe.model.disruptions import Disruptions
+from brokerdemo.observe.model.readers import Readers
+from brokerdemo.observe.statements import answers
+from brokerdemo.observe.statements.wording import say
+from tests.brokerdemo.observe.recorded import MS, Log, t_ns
+
+STEP_MS = 10
+
+
+class Consumer:
+    """It reads everything in each step while it is `on`, and at once fetches again."""
+
+    def __init__(self, group, client_id, port, offset=0, every_ms=STEP_MS):
+        self.group, self.client_id, self.offset, self.every_ms = group, client_id, offset, every_ms
+        self.address, self.is_open, self.on, self.commits, self.fetch = f"127.0.0.1:{port}", True, True, True, None
+
+
+class Shop:
+    """The partition t/0, its consumers, its leader and the supervisor, in steps of 10 ms from 3 s before a fault."""
+
+    def __init__(self):
+        self.log, self.activity, self.readers, self.pid = Log(), ConsumerActivity(), Readers(), 1
+        self.now_ms, self.stamps, self.consumers, self.committed = -3_000, [], [], {}
+        self.write_every_ms, self.stamp_shift_ms, self.visible, self.has_leader = STEP_MS, 0, None, True
+
+    def add(self, group="billing", client_id=None, **options):
+        self.consumers.append(consumer := Consumer(group, client_id or group, len(self.consumers), **options))
+        return consumer
+
+    def until(self, ms):
+        while self.now_ms < ms:
+            self.now_ms += STEP_MS
+            if self.write_every_ms and self.now_ms % self.write_every_ms == 0:
+                self.stamps.append(self.now_ms + self.stamp_shift_ms)
+            for consumer in self.consumers:
+                if consumer.on and self.has_leader and self.now_ms % consumer.every_ms == 0:
+                    self._read(consumer)
+            if self.now_ms % 1_000 == 0 and self.now_ms >= 0:
+                self.sample()
+
+    def _read(self, consumer):
+        end = len(self.stamps) if self.visible is None else self.visible
+        partition = SimpleNamespace(leader_epoch=self.pid, role=Role.LEADER)
+        replica = SimpleNamespace(
+            where=("t", 0), partition=partition, log=SimpleNamespace(log_end_offset=len(self.stamps))
+        )
+        fetch = consumer.fetch or Fetch(consumer, consumer.client_id, t_ns(self.now_ms))
+        if consumer.offset < end:
+            stamp_ms = t_ns(self.stamps[consumer.offset]) // MS
+            records = SimpleNamespace(position=0, file=SimpleNamespace(read=lambda *_: stamp_ms))
+            self.activity.note(fetch, replica, consumer.offset, end, records)
+            fetch.note_sent()
+            consumer.offset = end
+            fetch = Fetch(consumer, consumer.client_id, t_ns(self.now_ms))
+        self.activity.note(fetch, replica, consumer.offset, end, None)
+        consumer.fetch = fetch if t_ns(self.now_ms - 500) < fetch.arrived_ns else None
+        if consumer.commits and self.now_ms % 500 == 0:
+            self.committed[consumer.group] = consumer.offset
+
+    def sample(self):
+        groups, model, now_ns = {}, self.log.model, t_ns(self.now_ms)
+        for each in filter(lambda each: each.group, self.consumers):
+            offsets = {"t/0": self.committed.get(each.group, 0)}
+            group = groups.setdefault(each.group, {"topics": ["t"], "members": [], "offsets": offsets})
+            group["members"] += [{"client_id": each.client_id, "host": "127.0.0.1"}] * each.is_open
+        during = model.latest and Disruptions(model.latest[0], model.state, model.outages, now_ns)
+        outages = during.outages_between if during else lambda *_: []
+        cursors, ends = (self.activity.collect(), {"t/0": len(self.stamps)}) if self.has_leader else ([], {})
+        readings = self.readers.sample(now_ns, cursors, ends, groups, outages)
+        self.log.add(self.now_ms, "brokers_sampled", logs=[], groups={}, producers={}, readings=readings)
+
+    def inject(self, kind="kill", target=4):
+        """Inject a fault at 0 ms. By default it has no effect on t/0."""
+        self.until(0)
+        self.log.inject(0, kind, target)
+        self.readers.begin(self.log.model.latest[0])
+
+    def stall(self, consumer, until_ms):
+        consumer.on, consumer.fetch = False, None
+        self.until(until_ms - STEP_MS)
+        consumer.on = True
+
+    def reading(self, ms, group="billing"):
+        self.until(ms)
+        return self.log.report()["users"]["readers"].get(group)
+
+    def said(self, ms):
+        self.until(ms)
+        return [say(statement) for statement in answers.stalled_groups([self.log.report()])]
+
+
+@pytest.fixture
+def shop(monkeypatch):
+    shop = Shop()
+    clock = SimpleNamespace(monotonic_ns=lambda: t_ns(shop.now_ms), time_ns=lambda: t_ns(shop.now_ms))
+    monkeypatch.setattr(consumer_activity, "time", clock)
+    monkeypatch.setattr(consumer_activity, "os", SimpleNamespace(getpid=lambda: shop.pid))
+    monkeypatch.setattr(
+        consumer_activity, "read_header", lambda stamp_ms, _: SimpleNamespace(base_timestamp_ms=stamp_ms)
+    )
+    return shop
+
+
+def test_a_group_that_reads_on_is_measured_and_not_affected(shop):
+    shop.add()
+    shop.inject()
+    assert shop.said(3_000) == []
+    reading = shop.reading(3_000)
+    assert (reading["stalled_ms"], reading["caught_up_ms"], reading["read_again"]) == (0, 0, 0)
+
+
+def test_a_stall_is_reported_while_it_lasts_and_after_its_end(shop):
+    consumer = shop.add()
+    shop.inject()
+    shop.stall(consumer, 9_400)
+    so_far = "group billing has read nothing of t/0 for 8.99 s so far; its lag rose to 900, and is not gone yet"
+    assert (shop.said(9_390), shop.readers.is_undecided) == ([so_far], True)
+    consumer.offset -= 12
+    over = "group billing read nothing of t/0 for 9.40 s; its lag rose to 952, and was gone after 9.40 s"
+    assert (shop.said(10_000), shop.readers.is_undecided) == ([f"{over}; 12 records read again"], False)
+    assert [(stage.label, stage.end_ms) for stage in stages_of_readers([shop.log.report()])] == [
+        ("reading", 9_400),
+        ("caught up", 9_400),
+    ]
+
+
+@pytest.mark.parametrize("stamp_shift_ms", [0, -3_600_000, 3_600_000])
+def test_the_time_without_new_records_is_no_stall(shop, stamp_shift_ms):
+    shop.write_every_ms, shop.stamp_shift_ms = 2_500, stamp_shift_ms
+    shop.add()
+    shop.inject()
+    assert shop.said(9_000) == []
+
+
+def test_a_slow_consumer_is_stalled_only_beyond_its_own_pace(shop):
+    consumer = shop.add(every_ms=600)
+    shop.inject()
+    assert shop.said(3_000) == []
+    shop.stall(consumer, 6_000)
+    assert shop.reading(7_000)["stalled_ms"] == 2_990
+
+
+def test_a_group_that_was_stuck_or_absent_is_no_victim(shop):
+    stuck = shop.add()
+    shop.until(-2_000)
+    stuck.on = False
+    shop.inject()
+    shop.until(1_000)
+    shop.add("late")
+    assert (shop.said(5_000), shop.reading(5_000, "late")) == ([], None)
+
+
+def test_a_group_that_leaves_is_not_stalled(shop):
+    consumer = shop.add()
+    shop.inject()
+    shop.until(500)
+    consumer.on = consumer.is_open = False
+    assert (shop.said(5_000), shop.reading(5_000)["is_gone"], shop.readers.is_undecided) == ([], True, False)
+
+
+def test_records_that_consumers_may_not_see_yet_stall_them(shop):
+    shop.add()
+    shop.inject()
+    shop.visible = len(shop.stamps)  # as behind an open transaction, or a follower that holds up the high watermark
+    shop.until(2_500)
+    shop.visible = None
+    assert shop.reading(3_000)["stalled_ms"] == 2_500
+
+
+@pytest.mark.parametrize(("write_every_ms", "stalled_ms"), [(STEP_MS, 3_990), (0, 0)])
+def test_a_partition_without_a_leader_stalls_the_readers_of_a_flow(shop, write_every_ms, stalled_ms):
+    shop.add()
+    shop.until(-2_000)
+    shop.write_every_ms = write_every_ms
+    shop.inject("kill", 1)
+    shop.has_leader, shop.write_every_ms = False, 0
+    assert shop.reading(4_000)["stalled_ms"] == stalled_ms
+
+
+def test_a_reader_is_followed_to_the_next_leader_and_the_next_member(shop):
+    first = shop.add(client_id="one")
+    shop.inject()
+    first.on, shop.activity, shop.pid = False, ConsumerActivity(), 2
+    shop.until(2_490)
+    shop.add(client_id="two", offset=first.offset - 30)
+    reading = shop.reading(3_000)
+    assert (reading["stalled_ms"], reading["read_again"], reading["caught_up_ms"]) == (2_500, 30, 2_500)
+
+
+@pytest.mark.parametrize("rival", ["audit", None])
+def test_the_commits_tell_apart_consumers_with_one_client_id(shop, rival):
+    stalled, healthy = shop.add(client_id="rdkafka"), shop.add(rival, "rdkafka")
+    healthy.commits = False
+    shop.inject()
+    stalled.on = False
+    whose = "of one of the groups audit, billing" if rival else "perhaps of group billing"
+    assert shop.said(3_000)[0].startswith(f"a consumer with the shared client id rdkafka ({whose}) has read nothing")
+    if rival:
+        healthy.commits = True
+        assert [line.split(" of ")[0] for line in shop.said(6_000)] == ["group billing has read nothing"]
+        assert shop.reading(6_000, "audit")["stalled_ms"] == 0
+
+
+def test_a_consumer_without_a_group_neither_ends_a_stall_nor_begins_one(shop):
+    member, stranger = shop.add(client_id="rdkafka"), shop.add(None, "rdkafka")
+    shop.inject()
+    stranger.on = False
+    assert shop.said(5_000) == []
+    member.on = False
+    shop.until(6_000)
+    shop.add(None, "rdkafka", offset=len(shop.stamps))
+    assert shop.reading(9_000)["is_ongoing"]
