@@ -1,9 +1,9 @@
 """Compares the stalls that `timeline` reports with those that stock consumers measure themselves.
 
-    python -m bench.readers                    # every kind of fault: about 4 minutes
+    python -m bench.readers                    # every kind of fault: about 3 minutes
     python -m bench.readers kill_leader --show # some kinds, with their timelines
 
-A producer writes 100 records a second to each of three partitions. Each library reads them as a group of its own. A
+A producer writes 20 records a second to each of three partitions. Each library reads them as a group of its own. A
 consumer's stall is the longest time between two of its records of a partition. The exit code is 1 if a reported stall
 differs from that by more than 10% and 200 ms.
 """
@@ -39,7 +39,7 @@ def produce(bootstrap: str) -> None:
         for partition in range(PARTITIONS):
             producer.produce(TOPIC, b"paid", partition=partition)
         producer.poll(0)
-        time.sleep(max(0, began_s + number / 100 - time.monotonic()))
+        time.sleep(max(0, began_s + number / 20 - time.monotonic()))
 
 
 def consume(bootstrap: str, group: str) -> None:
@@ -121,17 +121,14 @@ class Lab:
     def add_members(self, size: int = 1) -> list[subprocess.Popen[bytes]]:
         """Add a member to each group, and wait until all `size` members of each have partitions, and read."""
         children = [self._start("consume", group) for group in GROUPS]
-        for group in GROUPS:
-            wait_until(
-                lambda group=group: len(self._owners(group) - {None}) == size and None not in self._owners(group)
-            )
+        for group in GROUPS if size > 1 else ():
+            wait_until(lambda group=group: self._is_shared(group, size))
         self.wait_for_reads()
         return children
 
-    def _owners(self, group: str) -> set[str | None]:
-        if not self.records(group):
-            return set()
-        return {row["member"] for row in json.loads(self.run("groups", "describe", group, "--json"))["partitions"]}
+    def _is_shared(self, group: str, size: int) -> bool:
+        owners = {row["member"] for row in json.loads(self.run("groups", "describe", group, "--json"))["partitions"]}
+        return len(owners) == size and None not in owners
 
     def records(self, group: str) -> list[tuple[int, ...]]:
         lines = (self.directory / f"consume{group}").read_text().split("\n")[:-1]
@@ -166,6 +163,12 @@ class Lab:
             compared.append(Compared(group, longest_ns / 1e6, again, report["users"]["readers"][group]))
         return compared
 
+    def repair(self) -> None:
+        """Bring back the dead brokers, and wait until the groups read."""
+        if any(broker["state"] == "dead" for broker in json.loads(self.run("status", "--json"))["brokers"]):
+            self.run("restart", "dead")
+        self.wait_for_reads()
+
     def inject(self, *words: str) -> str:
         """Run a command, and return the id of its fault or stop."""
         reply = json.loads(self.run(*words, "--json"))
@@ -174,7 +177,7 @@ class Lab:
     @contextmanager
     def lasting(self, *words: str, seconds: float = 4) -> Iterator[str]:
         began_s = time.monotonic()
-        yield self.inject(*words, "--no-wait")
+        yield self.inject(*words)
         time.sleep(max(0, began_s + seconds - time.monotonic()))
         self.run("heal")
 
@@ -231,14 +234,14 @@ KINDS: dict[str, Callable[[Lab], str]] = {
     "kill_leader": command("kill", f"leader:{TOPIC}/0"),
     "kill_coordinator": command("kill", "coordinator:confluent"),
     "pause_leader": command("pause", f"leader:{TOPIC}/0", "--for", "5s"),
-    "cut_from_leader": healed("cut", f"leader:{TOPIC}/0", ",".join(f"client:{group}" for group in GROUPS)),
+    "cut_from_leader": healed("cut", f"leader:{TOPIC}/0", "clients"),
     "cut_clients": healed("cut", "1-3", "clients", seconds=9),
     "cut_follower": healed("cut", f"leader:{TOPIC}/0", f"follower:{TOPIC}/0"),
     "slow_follower": healed("slow", f"leader:{TOPIC}/0", f"follower:{TOPIC}/0", "400ms"),
     "open_transaction": open_transaction,
     "rolling_restart": command("restart", "all", "--rolling"),
-    "hanging_rebalance": signal_members(signal.SIGSTOP),
     "kill_consumer": signal_members(signal.SIGKILL),
+    "hanging_rebalance": signal_members(signal.SIGSTOP),  # last, because it leaves two members
 }
 
 
@@ -256,8 +259,8 @@ def main() -> int:
     parser.add_argument("--show", action="store_true", help="print each timeline")
     parser.add_argument("--like-kafka", action="store_true")
     options, all_agree = parser.parse_args(), True
-    for name in options.kinds or KINDS:
-        with new_lab(*["--like-kafka"] * options.like_kafka) as lab:
+    with new_lab(*["--like-kafka"] * options.like_kafka) as lab:
+        for name in options.kinds or KINDS:
             for each in lab.compare(KINDS[name]):
                 stall = f"{each.measured_ms:6.0f} ms measured, {each.reading['stalled_ms']:6.0f} reported"
                 again = f"read again: {each.measured_again} measured, {each.reading['read_again']} reported"
@@ -265,6 +268,7 @@ def main() -> int:
                 all_agree &= each.agrees
             if options.show:
                 print(lab.run("timeline", lab.latest), flush=True)
+            lab.repair()
     return 0 if all_agree else 1
 
 

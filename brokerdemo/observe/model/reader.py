@@ -67,6 +67,8 @@ class Reader:
     present: Stall | None = None
     """The stall since its last read. Each sample estimates it anew."""
     is_undecided: bool = False
+    has_left: bool = False
+    """True if its connection was closed at the latest sample."""
 
     @property
     def partition(self) -> str:
@@ -77,7 +79,7 @@ class Reader:
         return UNUSUAL * self.usual.wait_ns + READ_NS
 
     def is_active(self, now_ns: int) -> bool:
-        return self.present is not None or (self.cursor["is_open"] and now_ns - self.cursor["asked_ns"] < ACTIVE_NS)
+        return self.present is not None or (not self.has_left and now_ns - self.cursor["asked_ns"] < ACTIVE_NS)
 
     def recent_pace(self) -> Pace:
         """Return the second highest of each recent value. The highest may be that of the consumer's start."""
@@ -87,7 +89,7 @@ class Reader:
         """Continue with another cursor. If that is further on, a broker has died before it could report some reads."""
         if offset > self.offset:
             self.behind = self.bound = None
-        self.cursor, self.offset, self.furthest = cursor, offset, max(self.furthest, offset)
+        self.cursor, self.offset, self.furthest, self.has_left = cursor, offset, max(self.furthest, offset), False
 
     def read(self, read: Read, outages: OutagesBetween) -> int:
         """Apply a read, and return the number of records that it has had before."""
@@ -155,7 +157,7 @@ class Reader:
 
     def look(self, now_ns: int, end: int | None, outages: OutagesBetween, *, has_members: bool) -> None:
         """Estimate the present stall. `end` is the partition's log end, if its leader has answered."""
-        cursor = self.cursor
+        cursor, self.has_left = self.cursor, not self.cursor["is_open"]
         is_busy = cursor["is_open"] and cursor["sent_ns"] > self.read_ns  # with a response that it has yet to confirm
         after_ns, offset = (cursor["sent_ns"], cursor["limit"]) if is_busy else (self.read_ns, self.offset)
         after_ns, due_ns = after_ns or self.born_ns, now_ns

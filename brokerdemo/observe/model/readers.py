@@ -123,7 +123,7 @@ class Readers:
         self._beginning = []
         for t_ns, cursor, read in sorted(steps, key=itemgetter(0)):
             if isinstance(cursor, Member):
-                self._watch(cursor)
+                self._watch(cursor, earlier)
                 continue
             reader = bound.get(_key(cursor))
             if reader is None or reader.cursor is not cursor:
@@ -171,13 +171,14 @@ class Readers:
         heirs = (each.born_ns for each in self._readers[reader.partition] if each.groups & reader.groups)
         reader.retire(min((born_ns for born_ns in heirs if born_ns > stall.began_ns), default=reader.read_ns))
 
-    def _watch(self, member: Member) -> None:
+    def _watch(self, member: Member, earlier: Mapping[str, GroupSample]) -> None:
         """Begin to measure the active readers of the groups that have members, against their pace until now."""
         watch = _Watch(member, defaultdict(list))
         active = [each for readers in self._readers.values() for each in readers if each.is_active(member.t0_ns)]
         for reader in active:
-            for group in reader.groups if reader.present else filter(self._has_members, reader.groups):
-                watch.readers[group].append(reader)
+            for group in reader.groups:
+                if reader.present or self._has_members(group) or (group in earlier and earlier[group]["members"]):
+                    watch.readers[group].append(reader)
         paces, until_ns = {reader: reader.recent_pace() for reader in active}, watch.until_ns
         for readers in watch.readers.values():
             wait_ns = max(paces[reader].wait_ns for reader in readers)

@@ -189,6 +189,7 @@ def test_a_partition_without_a_leader_stalls_the_readers_of_a_flow(shop, write_e
 
 def test_a_reader_is_followed_to_the_next_leader_and_the_next_member(shop):
     first = shop.add(client_id="one")
+    first.commits = False
     shop.inject()
     first.on, shop.activity, shop.pid = False, ConsumerActivity(), 2
     shop.until(2_490)
