@@ -5,7 +5,7 @@
 
 A producer writes 20 records a second to each of three partitions. Each library reads them as a group of its own. A
 consumer's stall is the longest time between two of its records of a partition. The exit code is 1 if a reported stall
-differs from that by more than 10% and 200 ms.
+differs from that by more than 10% and 200 ms. No stall is right if that time is close to the usual one.
 """
 
 import argparse
@@ -80,11 +80,15 @@ def consume(bootstrap: str, group: str) -> None:
 class Compared(NamedTuple):
     group: str
     measured_ms: float
+    usual_ms: float
+    """The longest such time in the two seconds before the fault."""
     measured_again: int
     reading: dict[str, Any]
 
     @property
     def agrees(self) -> bool:
+        if not self.reading["stalled_ms"]:
+            return self.measured_ms <= 1.25 * self.usual_ms + 200
         return abs(self.reading["stalled_ms"] - self.measured_ms) <= max(200, self.measured_ms / 10)
 
 
@@ -153,14 +157,16 @@ class Lab:
         report = json.loads(self.run("timeline", name, "--json"))
         self.latest, compared = name, []
         for group in GROUPS:
-            last, seen, longest_ns, again = {}, set(), 0, 0
+            last, seen, longest_ns, usual_ns, again = {}, set(), 0, 0, 0
             for t_ns, partition, offset in self.records(group):
                 if t_ns > report["t_ns"]:
                     longest_ns = max(longest_ns, t_ns - max(last[partition], report["t_ns"]))
                     again += (partition, offset) in seen
+                elif t_ns > report["t_ns"] - 2e9:
+                    usual_ns = max(usual_ns, t_ns - last.get(partition, t_ns))
                 last[partition] = t_ns
                 seen.add((partition, offset))
-            compared.append(Compared(group, longest_ns / 1e6, again, report["users"]["readers"][group]))
+            compared.append(Compared(group, longest_ns / 1e6, usual_ns / 1e6, again, report["users"]["readers"][group]))
         return compared
 
     def repair(self) -> None:
@@ -258,11 +264,13 @@ def main() -> int:
     parser.add_argument("kinds", nargs="*", choices=KINDS)
     parser.add_argument("--show", action="store_true", help="print each timeline")
     parser.add_argument("--like-kafka", action="store_true")
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the cluster is stopped
     options, all_agree = parser.parse_args(), True
     with new_lab(*["--like-kafka"] * options.like_kafka) as lab:
         for name in options.kinds or KINDS:
             for each in lab.compare(KINDS[name]):
-                stall = f"{each.measured_ms:6.0f} ms measured, {each.reading['stalled_ms']:6.0f} reported"
+                measured = f"{each.measured_ms:6.0f} ms measured (usually {each.usual_ms:3.0f})"
+                stall = f"{measured}, {each.reading['stalled_ms']:6.0f} reported"
                 again = f"read again: {each.measured_again} measured, {each.reading['read_again']} reported"
                 print(f"{name:18} {each.group:14} {stall} {'ok  ' if each.agrees else 'DIFF'} {again}", flush=True)
                 all_agree &= each.agrees

@@ -14,7 +14,7 @@ from brokerdemo.common.durations import NS_PER_S
 from brokerdemo.common.samples import READ_NS, CursorSample, Read
 from brokerdemo.observe.model.producers import SENT_WITHIN_NS
 
-UNUSUAL: Final = 1.5
+UNUSUAL: Final = 1.25
 """A wait or a lag is unusual beyond this multiple of the usual one."""
 ACTIVE_NS: Final = 30 * NS_PER_S
 """A consumer that has not fetched a partition for this long no longer reads it."""
@@ -67,6 +67,8 @@ class Reader:
     present: Stall | None = None
     """The stall since its last read. Each sample estimates it anew."""
     is_undecided: bool = False
+    is_slowed: bool = False
+    """True if the fault is a slow link or disk, whose effect no outage shows."""
     has_left: bool = False
     """True if its connection was closed at the latest sample."""
 
@@ -100,8 +102,9 @@ class Reader:
         if read.stamped_ns:
             began_ns = max(after_ns, self.level_ns, min(read.written_ns, self.behind[0] if self.behind else now_ns))
             was_out = outages(self.partition, after_ns, now_ns)
-            if was_out and read.stamped_ns > after_ns - SENT_WITHIN_NS:  # the record has waited in its producer
-                began_ns = min(began_ns, max(after_ns, read.stamped_ns, was_out[0].start - self.usual.gap_ns))
+            held_ns = was_out[0].start - self.usual.gap_ns if was_out else after_ns if self.is_slowed else now_ns
+            if read.stamped_ns > after_ns - SENT_WITHIN_NS:  # the fault may have held up the record in its producer
+                began_ns = min(began_ns, max(after_ns, read.stamped_ns, held_ns))
             began_ns, ended_ns = self._longest(min(began_ns, now_ns), now_ns, was_out)
         if self._is_stall(began_ns, ended_ns):
             groups = self.present.groups if self.present else set(self.groups)

@@ -15,11 +15,15 @@ from typing import Final
 from brokerdemo.common.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.common.samples import NAMED_PARTITIONS_MAX, CursorSample, GroupReading, GroupSample, Read
 from brokerdemo.common.topic_partition import TopicPartition
+from brokerdemo.observe.model.fault import Fault
 from brokerdemo.observe.model.incident import Member
 from brokerdemo.observe.model.reader import OutagesBetween, Reader, Stall
+from brokerdemo.observe.model.recovery import needs_load
 
 AFTER_RECOVERY_NS, AFTER_OUTAGE_NS = 10 * NS_PER_S, 60 * NS_PER_S
 """A stall may begin this late, because a consumer learns of a rebalance only with a heartbeat or a timeout."""
+BRIEF_NS: Final = 500 * NS_PER_MS
+"""A shorter stall counts only if it begins within that time of the fault's end, or while its reader catches up."""
 WATCHES_MAX: Final = 10
 
 
@@ -40,9 +44,11 @@ class _Watch:
 
     def stalls_of(self, reader: Reader, until_ns: float) -> Iterable[Stall]:
         """Yield the stalls in this watch, and those that follow before the reader has caught up."""
+        calm_ns = min(until_ns, self.member.over_ns + BRIEF_NS)
         for stall in filter(None, (*reader.stalls, reader.present)):
-            if stall.ended_ns > self.member.t0_ns and stall.began_ns < until_ns:
-                until_ns = max(until_ns, stall.caught_up_ns or inf)
+            is_late_and_long = stall.began_ns < until_ns and stall.ended_ns - stall.began_ns > BRIEF_NS
+            if stall.ended_ns > self.member.t0_ns and (stall.began_ns < calm_ns or is_late_and_long):
+                calm_ns = max(calm_ns, stall.caught_up_ns or inf)
                 yield stall
 
 
@@ -184,6 +190,7 @@ class Readers:
             wait_ns = max(paces[reader].wait_ns for reader in readers)
             for reader in readers:
                 is_watched = reader.watched[0] < member.t0_ns <= reader.watched[1] or reader.present is not None
+                reader.is_slowed = isinstance(member, Fault) and needs_load(member)
                 reader.usual = paces[reader]._replace(wait_ns=wait_ns)
                 reader.watched = reader.watched[0] if is_watched else member.t0_ns, until_ns
         if watch.readers:

@@ -160,6 +160,18 @@ def test_a_group_that_was_stuck_or_absent_is_no_victim(shop):
     assert (shop.said(5_000), shop.reading(5_000, "late")) == ([], None)
 
 
+def test_a_brief_stall_after_the_recovery_does_not_put_off_the_catching_up(shop):
+    consumer = shop.add()
+    shop.inject("kill", 1)
+    shop.log.lose(10, 1)
+    shop.log.elect(20, 2, [2, 3])
+    shop.log.check(80)
+    shop.stall(consumer, 400)
+    shop.until(5_000)
+    shop.stall(consumer, 5_300)
+    assert shop.reading(6_000)["caught_up_ms"] == 400
+
+
 def test_a_group_that_leaves_is_not_stalled(shop):
     consumer = shop.add()
     shop.inject()
