@@ -7,6 +7,7 @@ import pytest
 from brokerdemo.broker.core.replication.partition import Role
 from brokerdemo.broker.serving import consumer_activity
 from brokerdemo.broker.serving.consumer_activity import ConsumerActivity, Fetch
+from brokerdemo.cluster import sampler
 from brokerdemo.observe.fault_chart import stages_of_readers
 from brokerdemo.observe.model.disruptions import Disruptions
 from brokerdemo.observe.model.readers import Readers
@@ -233,3 +234,10 @@ def test_a_consumer_without_a_group_neither_ends_a_stall_nor_begins_one(shop):
     shop.until(6_000)
     shop.add(None, "rdkafka", offset=len(shop.stamps))
     assert shop.reading(9_000)["is_ongoing"]
+
+
+def test_a_group_that_is_too_large_for_a_recorded_sample_is_still_known():
+    large = {"members": [], "offsets": {f"t/{number}": 0 for number in range(600)}}
+    log = Log()
+    log.add(0, "brokers_sampled", **sampler._shortened({"logs": [], "groups": {"large": large}, "producers": {}}))
+    assert log.model.state.groups == {"large"}

@@ -562,6 +562,6 @@ def test_stalls_of_consumer_groups_are_reported() -> None:
     )
     assert report["groups"] == [
         {"group": "audit", "protocol": "consumer", "resumed_ms": 900.0, "still_ms": None},
-        {"group": "shop", "protocol": "classic", "resumed_ms": 500.0, "still_ms": 2100},
+        {"group": "shop", "protocol": "classic", "resumed_ms": 500.0, "still_ms": 2100, "assigned_ms": 3500.0},
     ]
     assert report["notes"] == ["group shop has rebalanced: the rebalance itself held up some partitions for 2.10 s"]
