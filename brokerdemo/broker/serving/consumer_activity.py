@@ -54,12 +54,14 @@ class Cursor:
         """The latest fetch offset, the offset before which its response ends at the latest, and the log's end then."""
         self.level_ns = self.read_ns = self.stamped_ns = 0
         """When the leader last had nothing to add, when the consumer last read, and the stamp of its next record."""
+        self.answered_ns = 0
         self.reads: list[Read] = []
 
     def answer(self, limit: int, log_end: int, records: LogSlice) -> None:
         """Note that the response has records. After a pause, it matters for how long the first has waited."""
         self.limit, self.log_end, self.stamped_ns = limit, log_end, 0
-        if (now_ns := time.monotonic_ns()) - self.read_ns >= READ_NS:
+        now_ns = self.answered_ns = time.monotonic_ns()
+        if now_ns - self.read_ns >= READ_NS:
             self.stamped_ns = now_ns
             with suppress(OSError, struct.error, CorruptBatchError):
                 stamp_ms = read_header(records.file.read(HEADER_BYTES, records.position), 0).base_timestamp_ms
@@ -68,6 +70,8 @@ class Cursor:
     def advance(self, offset: int) -> None:
         """Note that the consumer has read the last response up to this offset."""
         sent_ns, reads, left = self.fetch.sent_ns, self.reads, self.log_end - offset
+        if not self.stamped_ns and sent_ns - self.read_ns >= READ_NS:
+            self.stamped_ns = self.answered_ns  # a fault has held up the response
         if reads and not (self.stamped_ns or reads[-1].stamped_ns) and sent_ns - reads[-1].first_ns < READ_NS:
             reads[-1] = Read(*reads[-1][:-3], sent_ns, offset, left)
         else:

@@ -1,6 +1,7 @@
 """A consumer group's stalls, lag and repeated reads, from the fetches that brokers have followed."""
 
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
@@ -171,6 +172,20 @@ def test_a_brief_stall_after_the_recovery_does_not_put_off_the_catching_up(shop)
     shop.until(5_000)
     shop.stall(consumer, 5_300)
     assert shop.reading(6_000)["caught_up_ms"] == 400
+
+
+def test_a_response_that_a_cut_holds_up_is_read_when_it_leaves(shop):
+    consumer = shop.add()
+    shop.inject()
+    consumer.on = False
+    shop.until(STEP_MS)
+    shop.write_every_ms, held = 0, consumer.fetch
+    replica = SimpleNamespace(where=("t", 0), partition=SimpleNamespace(leader_epoch=1), log=Mock(log_end_offset=301))
+    shop.activity.note(held, replica, consumer.offset, 301, Mock())
+    shop.until(2_500)
+    held.note_sent()
+    consumer.on, consumer.offset, consumer.fetch = True, 301, None
+    assert shop.reading(3_000)["stalled_ms"] == 2_490
 
 
 def test_a_group_that_leaves_is_not_stalled(shop):
