@@ -228,8 +228,9 @@ def run(
         --vary: The cluster's options are those of `@scenario`, and `partitions` and `replication-factor` of its
             topics. A name with a dot is a setting. A parameter takes precedence over an option of the same name, and
             its annotation or default gives its type. `+` separates the items of one value, as in `kinds=kill+pause`.
-            A name replaces the same one in the scenario's `vary`. With `--on` or `--bootstrap`, only the load,
-            settings and parameters can vary, and with `--bootstrap` also the topics. The limit is 100 variants.
+            A name replaces the same one in the scenario's `vary`. With `--on` or `--bootstrap`, only the load, the
+            readers, settings and parameters can vary, and with `--bootstrap` also the topics. The limit is 100
+            variants.
         --against: Each checkout runs the brokerdemo in its top directory, or else that of its `.venv`, or else the
             running one. Its own copies of the installed projects and of `sys.path` come first for imports, and it
             is refused if it still imports a module of the other. The baseline runs its own file at the scenario's path,

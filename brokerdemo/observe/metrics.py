@@ -42,6 +42,7 @@ _REPLACED = "there was no failover"
 _ENDS_FIRST = "the scenario ends before that"
 _READ = "there is no load, or a record cannot be read"
 _NO_TOPIC = "there is no topic"
+_NO_READERS = "there are no readers"
 _EXTERNAL = "the cluster is external"
 _SPREAD = "the most {} on a live broker minus the fewest, over all user topics or within one, whichever is larger"
 
@@ -99,7 +100,23 @@ BUILT_IN: Final[Mapping[str, Metric]] = {
     "rejoin_ms": Metric("ms", "the request to restart it", "the broker is registered again", "it did not restart"),
     "in_sync_ms": Metric("ms", "the request to restart it", "all its replicas are in sync", "it did not restart"),
     "config_delay_ms": Metric("ms", "the writing of a setting", "the broker has applied it", "nothing was set"),
+    # The readers: one value for each record, one for each fault, and one for each run.
+    "delivery_ms": Metric(
+        "ms", "the due time of a record of the load", "a reader has read it", f"{_NO_READERS}, or it is never read"
+    ),
+    "caught_up_ms": Metric(
+        "ms",
+        "the signal, the kill of a reader, or each restart of a running broker",
+        "the readers have read all that was due until clients could write, and every record that is a second late",
+        f"{_NO_READERS}, there is no such fault, or they stay behind",
+    ),
+    "peak_lag": Metric("count", "the scenario", "it ends; the most records that were due and not read", _NO_READERS),
+    "read_again": Metric("count", "the scenario", "it ends; counts records that were read once more", _NO_READERS),
+    "never_read": Metric("count", "the scenario", "all brokers are back; counts records not read", _NO_READERS),
 }
+OF_GROUPS: Final = ("caught_up_ms", "peak_lag", "read_again")
+"""The metrics that the brokers also measure for a user's group, once for each fault or restart."""
+OF_READERS: Final = ("delivery_ms", *OF_GROUPS, "never_read")
 OF_AWAITED_FAULTS: Final = (
     "detect_ms",
     "elect_ms",

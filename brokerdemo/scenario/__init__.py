@@ -9,6 +9,7 @@ not import trio.
 lazy from brokerdemo.common.errors import ClusterError, Code
 lazy from brokerdemo.scenario.declare import Scenario, scenario
 lazy from brokerdemo.testing.harness.control.cluster import Cluster
+lazy from brokerdemo.testing.harness.control.readers import CaughtUp
 lazy from brokerdemo.testing.harness.control.selected_request import NotStruck, RequestFault
 lazy from brokerdemo.testing.harness.fixtures.synchronous_cluster import Brokers
 lazy from brokerdemo.testing.harness.observation.view import ConfigChange, Fault, Recovery, View
@@ -18,6 +19,7 @@ lazy from brokerdemo.testing.harness.zookeeper.fixture import ZooKeeper
 
 __all__ = [
     "Brokers",
+    "CaughtUp",
     "Cluster",
     "ClusterError",
     "Code",

@@ -25,6 +25,7 @@ from brokerdemo.scenario.discovery import BUILT_IN_PLACES
 from brokerdemo.scenario.result import PACKAGE
 from brokerdemo.scenario.run import INTERRUPTED, Run, Trouble
 from brokerdemo.scenario.runner import SESSIONS_PER_WAIT, Runner, RunOptions
+from brokerdemo.scenario.thresholds import for_group
 from brokerdemo.scenario.variants import secret_values, vary_words
 
 _SERVE: Final = """
@@ -288,7 +289,7 @@ class CheckoutRunner(Runner):
         if problem:
             run = Run(number, result.seed, trouble=Trouble("could_not_run", "setup", problem))
         # The other checkout may have further metrics, and lack some of ours.
-        known = {*BUILT_IN, *result.scenario.metrics}
+        known = {*BUILT_IN, *result.scenario.metrics, *(it.metric for it in result.scenario.thresholds)}
         run.samples = {metric: samples for metric, samples in run.samples.items() if metric in known}
         run.missing = {metric: reasons for metric, reasons in run.missing.items() if metric in known}
         result.runs[-1] = run
@@ -318,5 +319,10 @@ class CheckoutRunner(Runner):
         yield from vary_words([{**scenario.variant, **secret_values(scenario)}])
         if any(threshold.metric == "writable_share" for threshold in scenario.thresholds):
             yield from ("--threshold", "writable_share:rate>=0")  # it is measured only for a threshold
+        # A release without readers refuses these, and so cannot stand in for one that has them.
+        if scenario.readers:
+            yield from ("--threshold", "peak_lag:max>=0")
+        for group in dict.fromkeys(threshold.group for threshold in scenario.thresholds if threshold.group):
+            yield from ("--threshold", f"{for_group('peak_lag', group)}:max>=0")
         yield from (f"--accept={finding}" for finding in sorted(self._options.accept))
         yield from self._options.passed_on

@@ -11,23 +11,26 @@ from collections.abc import Awaitable, Callable, Collection, Coroutine, Mapping,
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from types import EllipsisType
-from typing import Any, Concatenate, cast, get_args
+from typing import Any, Concatenate, Literal, cast, get_args
 
 from brokerdemo.cluster.external.requirements import NEEDS
 from brokerdemo.cluster.up_options import KAFKA_VERSIONS, TopicSpec, UpOptions, by_precedence, parse_load
 from brokerdemo.common.durations import parse_ms
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.plurals import plural
-from brokerdemo.observe.metrics import BUILT_IN, Kind
+from brokerdemo.observe.metrics import BUILT_IN, OF_READERS, Kind
 from brokerdemo.scenario.script import run_if_only_declared
-from brokerdemo.scenario.thresholds import Threshold, parse_all
+from brokerdemo.scenario.thresholds import Threshold, kind_of, parse_all
 from brokerdemo.testing.harness.control.cluster_arguments import FIELDS, check_names, options_of, reason_of
 from brokerdemo.testing.harness.control.cluster_spec import ClusterSpec
 from brokerdemo.testing.judge.verdict import parse_accepted
 lazy from brokerdemo.testing.harness.control.cluster import Cluster
 
 type Story = Callable[Concatenate[Cluster, ...], Awaitable[None]]
+type GroupProtocol = Literal["classic", "consumer"]
 TIMEOUT = "2m"
+READERS, READERS_MAX = 2, 50
+"""The number of readers that a threshold starts, and the most that a scenario can have."""
 _UNLIKE_KAFKA = {
     "scrub": "like Kafka's, the brokers then do not look for damage, so there is no repair to wait for",
     "log_comparison": "like Kafka's, the controller then elects a leader without comparing the logs of the replicas",
@@ -35,7 +38,7 @@ _UNLIKE_KAFKA = {
 """The needs that a cluster with `like_kafka` does not meet, each with the reason."""
 _OWN_ARGUMENTS = (
     *("thresholds", "external_thresholds", "metrics", "accept", "vary"),
-    *("repeat", "timeout", "settings", "away", "needs"),
+    *("repeat", "timeout", "settings", "away", "needs", "readers", "group_protocol"),
 )
 DECLARED = "__scenarios__"
 """The global variable in which `discovery.load_file` collects the declarations of a file."""
@@ -82,8 +85,14 @@ class Scenario:
     replaced_externally: frozenset[str] = field(default=frozenset(), repr=False)
     """The metrics that `external_thresholds` names, with or without a limit."""
     has_default_timeout: bool = field(default=False, repr=False)
+    declared_readers: int | None = field(default=None, repr=False)
+    declared_protocol: GroupProtocol | None = field(default=None, repr=False)
 
     def __post_init__(self) -> None:
+        if self.declared_readers not in (None, *range(READERS_MAX + 1)):
+            raise ValueError(f"readers={self.declared_readers!r}: choose a number up to {READERS_MAX}")
+        if self.declared_protocol not in (None, "classic", "consumer"):
+            raise ValueError(f"group_protocol={self.declared_protocol!r}: choose classic or consumer")
         try:
             object.__setattr__(self, "spec", ClusterSpec(UpOptions(**self.up_fields)))
         except ClusterError as error:
@@ -124,6 +133,32 @@ class Scenario:
         return self.spec.options.load_per_s
 
     @property
+    def readers(self) -> int:
+        """The number of consumers that read the load. A threshold on their metrics, or a protocol, implies two."""
+        if self.declared_readers is not None:
+            return self.declared_readers
+        return READERS if self.declared_protocol or self._readers_thresholds else 0
+
+    @property
+    def group_protocol(self) -> GroupProtocol:
+        """The protocol of the readers' group."""
+        return self.declared_protocol or "classic"
+
+    @property
+    def _readers_thresholds(self) -> list[Threshold]:
+        return [it for it in self.thresholds if it.metric in OF_READERS and it.metric not in self.metrics]
+
+    @property
+    def _readers_mistake(self) -> str:
+        """Why the scenario's readers cannot be measured as it says, or an empty string."""
+        if not self.readers:
+            is_needed = self._readers_thresholds or self.declared_protocol
+            return f"{self.full_name} has readers=0, but a threshold or a protocol for them" if is_needed else ""
+        if clash := sorted(self.metrics.keys() & OF_READERS):
+            return f"the readers measure {clash[0]}, so {self.name} needs another name for its own metric"
+        return "" if self.load_per_s else f"{self.full_name} has no load for readers to read: add --vary load=200/s"
+
+    @property
     def coordination(self) -> int:
         """The number of coordination servers."""
         return self.spec.options.coordination
@@ -161,6 +196,8 @@ class Scenario:
         parts = [plural(self.brokers, "broker"), *topics, f"session {self.session_timeout_ms} ms"]
         if not self.certificates:
             parts.append("no certificates")
+        if self.readers:
+            parts += [plural(self.readers, "reader"), f"{self.group_protocol} protocol"]
         if self.kafka_version:
             parts.append(f"{'like ' if self.like_kafka else ''}Kafka {self.kafka_version}")
         return ", ".join(parts)
@@ -186,8 +223,8 @@ class Scenario:
         return [f"{topic.name}:{topic.partitions}:{topic.rf}" for topic in self.topics]
 
     def kind_of(self, metric: str) -> Kind:
-        """Return the kind of a custom or built-in metric. Raise KeyError if the metric is unknown."""
-        return self.metrics[metric] if metric in self.metrics else BUILT_IN[metric].kind
+        """Return the kind of a custom or built-in metric. Raise ValueError if the metric is unknown."""
+        return kind_of(metric, self.metrics)
 
     def __call__(self, cluster: Cluster | EllipsisType = ..., **arguments: Any) -> Coroutine[Any, Any, None]:
         """Call the scenario's function with a running cluster, and any further `arguments`. Await the result.
@@ -221,6 +258,8 @@ def scenario(
     like_kafka: bool | None = None,
     vary: Mapping[str, Sequence[Any]] | None = None,
     accept: str | Collection[str] = (),
+    readers: int | None = None,
+    group_protocol: GroupProtocol | None = None,
     **cluster: Any,
 ) -> Callable[[Story], Scenario]:
     """Declare a scenario. Use it to decorate an async function that takes a `Cluster`.
@@ -263,6 +302,9 @@ def scenario(
             collects a test for each.
         accept: Findings that do not keep the scenario from passing: `"lost"`, `"stuck"`, `"outage"`, `"rejected"`,
             `"no-effect"`, `"untimed"` or `"low-load"`.
+        readers: The number of consumers in a group that reads the load. A threshold on their metrics, or a
+            `group_protocol`, starts two. With Kafka's timing, they have the default timeouts of the Java consumer.
+        group_protocol: The readers' protocol: `"classic"`, which is the default, or `"consumer"` (KIP-848).
         **cluster: The other options of `brokerdemo up` that describe a cluster, such as `racks` or `observers`.
 
     Returns:
@@ -318,6 +360,8 @@ def scenario(
             accepted=parse_accepted(accept, "scenario"),
             vary=dict(vary or {}),
             has_default_timeout=timeout is None,
+            declared_readers=readers,
+            declared_protocol=group_protocol,
         )
         if DECLARED in story.__globals__:  # only `load_file` collects the declarations
             story.__globals__[DECLARED].append(declared)
@@ -349,7 +393,8 @@ def _check_cluster_arguments(cluster: Mapping[str, Any]) -> None:
 
 
 def _check_metrics(metrics: Mapping[str, Kind]) -> None:
-    if clash := sorted(metrics.keys() & BUILT_IN.keys()):
+    # A scenario without readers may measure its own consumers under the same names.
+    if clash := sorted(metrics.keys() & (BUILT_IN.keys() - OF_READERS)):
         raise ValueError(f"metrics: {', '.join(clash)} is measured by every run already; choose another name")
     if unknown := [name for name, kind in metrics.items() if kind not in get_args(Kind)]:
         raise ValueError(f"metrics: the kind of {unknown[0]} must be one of {', '.join(get_args(Kind))}")

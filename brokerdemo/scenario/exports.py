@@ -21,7 +21,7 @@ from brokerdemo.testing.judge.verdict import Verdict
 
 EXPERIMENT_SCHEMA: Final = "brokerdemo.experiment/1"
 CSV_START: Final = ("scenario", "checkout", "seed", "run", "fault", "fault_kind", "metric", "value", "unit", "missing")
-"""The first columns of runs.csv. One for each name that is varied follows."""
+"""The first columns of runs.csv. One for each name that is varied follows, and with readers `records`."""
 
 
 def junit(*results: Result) -> str:
@@ -73,13 +73,15 @@ def _measured(result: Result, verdict: ThresholdVerdict) -> str:
 def runs_csv(results: Sequence[Result]) -> str:
     """Return a row for each value, and for each reason why one is missing."""
     names = list(dict.fromkeys(name for result in results for name in result.scenario.variant))
+    has_records = any(result.scenario.readers for result in results)
     text = io.StringIO()
     writer = csv.writer(text, lineterminator="\n")
-    writer.writerow([*CSV_START, *(_spreadsheet_text(f"vary:{name}") for name in names)])
+    writer.writerow([*CSV_START, *(_spreadsheet_text(f"vary:{name}") for name in names), *["records"] * has_records])
     for result in results:
         variant = [result.scenario.variant.get(name, "") for name in names]
-        for row in _rows(result):
-            writer.writerow([_spreadsheet_text(cell) if isinstance(cell, str) else cell for cell in [*row, *variant]])
+        for *row, records in _rows(result):
+            cells = [*row, *variant, *[records] * has_records]
+            writer.writerow([_spreadsheet_text(cell) if isinstance(cell, str) else cell for cell in cells])
     return text.getvalue()
 
 
@@ -89,9 +91,10 @@ def _rows(result: Result) -> Iterator[list[object]]:
         for metric in dict.fromkeys([*run.samples, *run.missing]):
             unit = result.scenario.kind_of(metric)
             for sample in run.samples_of(metric):
-                yield [*start, sample.fault, run.kind_of(sample.fault), metric, sample.value, unit, ""]
+                for value, records in sample.spread or [(sample.value, "")]:
+                    yield [*start, sample.fault, run.kind_of(sample.fault), metric, value, unit, "", records]
             for missing in run.missing_of(metric):
-                yield [*start, missing.fault, run.kind_of(missing.fault), metric, "", unit, missing.why]
+                yield [*start, missing.fault, run.kind_of(missing.fault), metric, "", unit, missing.why, ""]
 
 
 def _spreadsheet_text(text: str) -> str:

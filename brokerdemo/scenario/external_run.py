@@ -68,7 +68,8 @@ def last_result(external: ExternalOptions, scenario: Scenario, directory: Path) 
 
 
 def _why_impossible(scenario: Scenario, options: ExternalOptions) -> ClusterError | None:
-    if error := requirements.why_impossible(scenario.needs, options):
+    of_groups = [requirements.GROUP_METRICS for threshold in scenario.thresholds if threshold.group]
+    if error := requirements.why_impossible([*scenario.needs, *of_groups], options):
         return error
     further = [name for name in scenario.up_fields if name not in _POSSIBLE_ANYWHERE]
     return only_here(f"the option {', '.join(further)}") if further else None
@@ -89,6 +90,7 @@ def foresee(scenario: Scenario, options: ExternalOptions, runs: int | None = Non
         topics=scenario.topics,
         settings=as_texts(scenario.settings),
         load_per_s=scenario.load_per_s,
+        readers=scenario.readers,
     )
     result = trio.run(dry_run.inspect, options, _needs_of(scenario), declared)
     if error := _why_impossible(scenario, options):

@@ -25,6 +25,8 @@ class Seen(NamedTuple):
     """The name and the sentence of each reason why the run has tested less than it says."""
     not_compared: str
     """Why a loss would not have been noticed, or an empty string."""
+    why_unread: str = ""
+    """Why the readers have not reached the end of the load, or an empty string."""
 
 
 def judge(run: Run, scenario: Scenario, seen: Seen) -> None:
@@ -45,13 +47,17 @@ def judge(run: Run, scenario: Scenario, seen: Seen) -> None:
     losses = [say(of_users)] if ranges else []
     losses += map(say, commits)
     losses += [f"the load has lost {plural(of_load, 'acknowledged record')}"] if of_load else []
+    unread = round(sum(sample.value for sample in run.samples_of("never_read"))) if scenario.readers else 0
+    if unread:
+        losses.append(f"the readers have never read {plural(unread, 'record')}")
+        losses += [seen.why_unread] if seen.why_unread else []
     sentences = {"lost": "; ".join(losses), "stuck": "writes of the load still wait, although the cluster is healed"}
     doubts = [with_advice(name, sentence) for name, sentence in seen.doubts if name not in scenario.accepted]
     evidence = Evidence(
         is_triggered=not doubts,
         is_finished=seen.final_check is None or seen.final_check["waiting_ms"] is None,
         is_compared=not seen.not_compared,
-        lost=of_users.records + of_load + len(commits),
+        lost=of_users.records + of_load + len(commits) + unread,
         accepted=scenario.accepted.intersection(ACCEPTABLE),
     )
     run.accepted = {finding: sentences[finding] for finding in evidence.accepted_findings}

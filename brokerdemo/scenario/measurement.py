@@ -19,12 +19,13 @@ from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.observe.model.cluster_model import ClusterModel
 from brokerdemo.observe.model.outages import Outages
 from brokerdemo.observe.model.reassignment import reassignments_of
-from brokerdemo.scenario import balance, doubts, findings, hidden_outages
+from brokerdemo.scenario import balance, doubts, findings, hidden_outages, reading
 from brokerdemo.scenario.declare import Scenario
 from brokerdemo.scenario.run import Run, Trouble
 from brokerdemo.scenario.scenario_cluster import LAST_CHECK_WITHIN_MS, ScenarioCluster
 from brokerdemo.testing.harness.clients.watch import WatchStart
 from brokerdemo.testing.harness.control import unmet
+from brokerdemo.testing.harness.observation.observer import LONGEST
 from brokerdemo.testing.harness.observation.view import Restarted, View
 from brokerdemo.testing.harness.observation.waiting import Event, NotInTime
 
@@ -46,6 +47,7 @@ class Measurement:
     ) -> None:
         self._run, self._scenario, self._cluster, self._since = run, scenario, cluster, since
         self._needs_share = is_soak or any(threshold.metric == "writable_share" for threshold in scenario.thresholds)
+        self._groups = list(dict.fromkeys(threshold.group for threshold in scenario.thresholds if threshold.group))
         self._final_check: RecordsChecked | None = None
         self._since_ns = time.monotonic_ns()
         cluster._began_ns = self._since_ns
@@ -53,6 +55,8 @@ class Measurement:
         self._has_load_at_start = bool(scenario.load_per_s or cluster.view.status.get("prober"))
         self.ended_ns = self._since_ns
         """When the measurement ended."""
+        self.lags: Sequence[tuple[int, int]] = ()
+        """The peaks of the readers' lag, each after its time in nanoseconds."""
 
     def waits(self) -> Iterator[tuple[float, float]]:
         """Yield when each of the prober's writes was due, in nanoseconds, and how many milliseconds it has waited."""
@@ -67,6 +71,7 @@ class Measurement:
     async def finish(self) -> None:
         """Heal the cluster and record the metrics. This is shielded from cancellation."""
         within_s = MEASURE_WITHIN_S + 3 * self._cluster._patience_ms / 1000
+        within_s += (2 * bool(self._scenario.readers) + len(self._groups)) * self._cluster._timeout_ms(LONGEST) / 1000
         with trio.CancelScope(shield=True, deadline=trio.current_time() + within_s) as scope:
             try:
                 await self._measure()
@@ -87,8 +92,12 @@ class Measurement:
         for fault in cluster.awaited:
             self._note_moments(unhealed[fault], ended_ns)
         ended = await cluster.refresh()
+        await self._note_catching_up(unhealed)
         cluster._is_cleaning_up = True
         check = await self._heal()
+        why_unread = ""
+        if self._scenario.readers:
+            why_unread, self.lags = await reading.note_deliveries(run, cluster)
         await self._note_recoveries()
         for load in cluster._stopped_loads:
             self._note_waits(load.last_check)
@@ -117,7 +126,7 @@ class Measurement:
             *doubts.of_untimed_faults(list(unhealed.values()), cluster.awaited, self._scenario.thresholds),
             *doubts.of_load(story),
         ]
-        seen = findings.Seen(own_events, self._final_check, found, await self._why_not_compared(story))
+        seen = findings.Seen(own_events, self._final_check, found, await self._why_not_compared(story), why_unread)
         findings.judge(run, self._scenario, seen)
 
     def _note_moments(self, report: FaultReport, ended_ns: int) -> None:
@@ -142,10 +151,26 @@ class Measurement:
             self._note(metrics.of_fault(report), fault)
         # Beside faults, a restart's 0 would satisfy a threshold such as `min<500` that is meant for them.
         if cluster._restarts and not cluster.awaited:
-            events = await cluster.events(since=cluster._past.seq)
-            model = ClusterModel(events, cluster._past.state.copy())
-            for value in _writable_after_restarts(cluster._restarts, model.outages):
-                self._note({"writable_ms": value}, "")
+            for restart in await self._restarts():
+                self._note({"writable_ms": restart.writable_ms}, "")
+
+    async def _restarts(self) -> list[reading.Disturbance]:
+        cluster = self._cluster
+        model = ClusterModel(await cluster.events(since=cluster._past.seq), cluster._past.state.copy())
+        return list(_writable_after_restarts(cluster._restarts, model.outages))
+
+    async def _note_catching_up(self, faults: Mapping[str, FaultReport]) -> None:
+        run, cluster = self._run, self._cluster
+        if self._scenario.readers:
+            others = [reading.Disturbance(t_ns, 0) for t_ns in cluster.readers._changes_ns]
+            # On an external cluster, the restarts are among the faults.
+            others += await self._restarts() if cluster._restarts and not cluster.external else []
+            await reading.note_catching_up(run, cluster, [*reading.of_faults(faults), *others])
+        for group in self._groups:
+            try:
+                await reading.note_group(run, cluster, group, faults)
+            except ClusterError as error:
+                self._fail(str(error))  # the cluster is healed all the same
 
     def _copied_bytes(self, events: Sequence[Event], ended: View, ended_ns: int) -> metrics.Value:
         if self._cluster.external:
@@ -244,7 +269,7 @@ class Measurement:
         return counts | {"acked_lost": lost + lost_later}
 
 
-def _writable_after_restarts(restarts: Sequence[Restarted], outages: Outages) -> Iterator[metrics.Value]:
+def _writable_after_restarts(restarts: Sequence[Restarted], outages: Outages) -> Iterator[reading.Disturbance]:
     """Yield `writable_ms` for each restart of a running broker.
 
     That is the end of the last outage that began while the broker was away, or 0 if there was none.
@@ -255,9 +280,11 @@ def _writable_after_restarts(restarts: Sequence[Restarted], outages: Outages) ->
         returned_ns = stopped_ns + restart.registered_ms * NS_PER_MS
         spans = [span for span in outages.since(stopped_ns) if span.began_ns < returned_ns]
         if spans and spans[-1] is outages.ongoing_span:
-            yield f"the outage during the restart of broker {restart.process} has not ended"
+            why = f"the outage during the restart of broker {restart.process} has not ended"
+            yield reading.Disturbance(stopped_ns, why)
         else:
-            yield round((spans[-1].ended_ns - stopped_ns) / NS_PER_MS, 3) if spans else 0.0
+            ended_ns = spans[-1].ended_ns if spans else stopped_ns
+            yield reading.Disturbance(stopped_ns, round((ended_ns - stopped_ns) / NS_PER_MS, 3))
 
 
 def _fault_after_last_check(events: Sequence[Event], read_again: Collection[int]) -> str:

@@ -192,4 +192,9 @@ def _draw_soaks(figure: Figure, results: Sequence[Result]) -> None:
             axes.yaxis.set_minor_formatter("")
         else:
             axes.text(0.5, 0.5, f"{MISSING}: there was no load", transform=axes.transAxes, ha="center")
+        if soak.lags:
+            of_lag = axes.twinx()
+            of_lag.plot(*zip(*soak.lags, strict=True), color=_ALARM, lw=1, label="lag", rasterized=True)
+            of_lag.set_ylabel("lag of the readers, records", color=_ALARM)
+            of_lag.set_ylim(bottom=0)
         axes.set_xlim(0, max(soak.seconds, 1))

@@ -10,7 +10,7 @@ from brokerdemo.common.process_names import process_name
 from brokerdemo.observe import waterfall
 from brokerdemo.observe.fault_chart import roles_of
 from brokerdemo.observe.fault_report import FaultReport
-from brokerdemo.observe.metrics import BUILT_IN, MOMENTS, OF_AWAITED_FAULTS
+from brokerdemo.observe.metrics import BUILT_IN, MOMENTS, OF_AWAITED_FAULTS, OF_READERS
 from brokerdemo.observe.statements import answers
 from brokerdemo.observe.statements.wording import say
 from brokerdemo.observe.timeline import role_of, summary_of
@@ -18,7 +18,7 @@ from brokerdemo.observe.waterfall import Paint
 from brokerdemo.scenario import comparison
 from brokerdemo.scenario.result import Result
 from brokerdemo.scenario.run import INTERRUPTED, Kind, Run
-from brokerdemo.scenario.thresholds import Sample, ThresholdVerdict, aggregate, is_maximum, shown, unit_of
+from brokerdemo.scenario.thresholds import Sample, ThresholdVerdict, aggregate, counts_of, is_maximum, shown, unit_of
 
 SKIPPED: Final = "replaced by external_thresholds"
 RUN_LINE_METRICS: Final = 3
@@ -53,7 +53,7 @@ def fault_lines(result: Result, run: Run, paint: Paint) -> Iterator[str]:
         name = fault["fault"]
         values = [
             f"{metric} {_worst_value(result, metric, samples):>8}"
-            for metric in ("writable_ms", "unavailable_ms")
+            for metric in ("writable_ms", "unavailable_ms", "caught_up_ms")
             if (samples := [sample for sample in run.samples_of(metric) if sample.fault == name])
         ]
         began = clock(result.soak.since_start_s(fault["t_ns"]) * 1000)
@@ -84,7 +84,8 @@ def _shown_metrics(result: Result) -> list[str]:
     """Return the metrics with a threshold and the scenario's own. Without thresholds, return all, recovery first."""
     scenario = result.scenario
     judged = [threshold.metric for threshold in scenario.thresholds]
-    return list(dict.fromkeys([*(judged or _RECOVERY_TIMES), *scenario.metrics, *([] if judged else BUILT_IN)]))
+    own = [*scenario.metrics, *(OF_READERS if scenario.readers else ())]
+    return list(dict.fromkeys([*(judged or _RECOVERY_TIMES), *own, *([] if judged else BUILT_IN)]))
 
 
 def verdict_line(result: Result, paint: Paint) -> str:
@@ -270,7 +271,7 @@ def _metrics(result: Result) -> list[str]:
         kind, samples = result.scenario.kind_of(metric), measured[metric]
         if metric not in judged or not shows_thresholds(result) or (kind, judged[metric]) == ("ms", "count"):
             return False
-        return len(samples) == 1 or judged[metric] == kind
+        return counts_of(samples).total() == 1 or judged[metric] == kind
 
     metrics = [metric for metric in _shown_metrics(result) if metric in measured and not is_said(metric)]
     return metric_lines(result, metrics)
@@ -279,7 +280,7 @@ def _metrics(result: Result) -> list[str]:
 def metric_lines(result: Result, metrics: Collection[str]) -> list[str]:
     """Summarize each metric in the terms of its kind: a time by its spread, a count by its total, a rate as a share."""
     measured = {metric: result.samples_of(metric) for metric in metrics}
-    has_spread = any(len(it) > 1 and result.scenario.kind_of(metric) == "ms" for metric, it in measured.items())
+    has_spread = any(counts_of(it).total() > 1 and result.scenario.kind_of(m) == "ms" for m, it in measured.items())
     width = max([17, *map(len, metrics)])
     head = "METRICS".ljust(width + 3) + "".join(f"{name:>10}" for name in _OF_TIMES) + f"{'n':>5}"
     rows = [
@@ -290,9 +291,9 @@ def metric_lines(result: Result, metrics: Collection[str]) -> list[str]:
 
 
 def _summary(result: Result, metric: str, samples: Sequence[Sample], has_spread: bool) -> str:
-    kind, n = result.scenario.kind_of(metric), len(samples)
+    kind, n = result.scenario.kind_of(metric), counts_of(samples).total()
     if kind == "ms" and has_spread:
-        note = "   p(95) = max" if is_maximum([sample.value for sample in samples], 95) else ""
+        note = "   p(95) = max" if is_maximum(counts_of(samples), 95) else ""
         return "".join(f"{_value(result, metric, name, samples):>10}" for name in _OF_TIMES) + f"{n:>5}{note}"
     if n == 1:
         return f"{_worst_value(result, metric, samples):>10}"

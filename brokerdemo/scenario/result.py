@@ -25,7 +25,17 @@ from brokerdemo.observe.metrics import BUILT_IN, OF_AWAITED_FAULTS
 from brokerdemo.scenario import comparison, findings, hidden_outages
 from brokerdemo.scenario.declare import Scenario
 from brokerdemo.scenario.run import INTERRUPTED, Kind, Run, Trouble
-from brokerdemo.scenario.thresholds import NoValue, Sample, Threshold, ThresholdVerdict, judge, shown, summary, unit_of
+from brokerdemo.scenario.thresholds import (
+    NoValue,
+    Sample,
+    Threshold,
+    ThresholdVerdict,
+    judge,
+    shown,
+    summary,
+    unit_of,
+    without_tags,
+)
 from brokerdemo.testing.judge.verdict import Verdict
 from brokerdemo.version import version
 from coordination.durable_file import replace_file
@@ -313,7 +323,7 @@ def _why_unmeasured(metric: str, run: Run, scenario: Scenario) -> str:
     if metric in OF_AWAITED_FAULTS:
         method = {"writable_ms": "writable", "replicated_ms": "replicated"}.get(metric, "recovered")
         return f"the scenario never calls `await cluster.{method}(fault)`, which measures it"
-    return BUILT_IN[metric].missing or "nothing in the run measured it"
+    return BUILT_IN[without_tags(metric)].missing or "nothing in the run measured it"
 
 
 def environment_of(scenario: Scenario) -> dict[str, Any]:
@@ -332,6 +342,7 @@ def environment_of(scenario: Scenario) -> dict[str, Any]:
         "session_timeout_ms": scenario.session_timeout_ms,
         "certificates": scenario.certificates,
         "writes_per_s": scenario.load_per_s,
+        **({"readers": scenario.readers, "group_protocol": scenario.group_protocol} if scenario.readers else {}),
     }
 
 

@@ -3,7 +3,7 @@
 import math
 import traceback
 from collections.abc import Mapping, Sequence
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final, Literal, NamedTuple, Self
 
@@ -184,6 +184,8 @@ class Run:
             "missing": {metric: [it.as_json() for it in reasons] for metric, reasons in self.missing.items()},
             "faults": [dict(fault) for fault in self.faults],
         }
+        if spreads := {metric: it[0].spread for metric, it in self.samples.items() if it[0].spread}:
+            row["spreads"] = spreads
         return row if self.drill is None else {**row, "drill": self.drill}
 
     @classmethod
@@ -196,6 +198,8 @@ class Run:
         for metric, values in row["values"].items():
             for value, fault in zip(values, row["value_faults"][metric], strict=True):
                 run.note(metric, value, fault)
+        for metric, spread in row.get("spreads", {}).items():
+            run.samples[metric] = [replace(run.samples[metric][0], spread=tuple(map(tuple, spread)))]
         for metric, reasons in row["missing"].items():
             for reason in reasons:
                 run.note(metric, reason["why"], reason["fault"], reason.get("at_least_ms"))

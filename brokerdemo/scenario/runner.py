@@ -32,8 +32,9 @@ from brokerdemo.common.durations import NS_PER_S, parse_ms
 from brokerdemo.common.errors import ClusterError, is_interruption
 from brokerdemo.common.syntax_trees import is_method_call, nodes_of
 from brokerdemo.kafka.client.undo import Journal
+from brokerdemo.kafka.errors import KafkaError
 from brokerdemo.observe.metrics import BUILT_IN
-from brokerdemo.scenario import earlier_records, external_run, hidden_outages, mistakes
+from brokerdemo.scenario import earlier_records, external_run, hidden_outages, mistakes, reading
 from brokerdemo.scenario.declare import Scenario, unlike_kafka
 from brokerdemo.scenario.measurement import Measurement
 from brokerdemo.scenario.result import Result, environment_of, environment_of_running
@@ -95,6 +96,8 @@ class Runner:
         declared, skipped = external_run.split_thresholds(scenario) if is_slow else (scenario.thresholds, ())
         extra = parse_all({}, options.thresholds, metrics=scenario.metrics)
         scenario = replace(scenario, thresholds=(*declared, *extra), accepted=scenario.accepted | options.accept)
+        if scenario._readers_mistake:
+            raise ThresholdError(scenario._readers_mistake)
         if options.self_test and not scenario.thresholds:
             where = " for an external cluster or --like-kafka" if skipped else ""
             raise ThresholdError(f"{scenario.name} has no thresholds{where}: there is no gate to test")
@@ -154,7 +157,8 @@ class Runner:
             with self._opened(run) as cluster:
                 run.up_ms = round((time.monotonic() - began) * 1000, 1)
                 cluster._protected_topics = self._protected_topics
-                trio.run(partial(_restoring, run, work) if self._spec.is_running else work, cluster)
+                restoring = partial(_restoring, run, self.result.scenario, work)
+                trio.run(restoring if self._spec.is_running else work, cluster)
         except ClusterError as error:
             phase = "heal" if run.story_ms else "setup"
             run.trouble = run.trouble or Trouble("could_not_run", phase, str(error))
@@ -210,7 +214,7 @@ class Runner:
                 with _noting_interruption(run):
                     await self._run_story(run, cluster, course)
             finally:
-                soak.add(run, course.waits)
+                soak.add(run, course.waits, course.lags)
             progress(run)
             if run.trouble and run.trouble.kind in ("assertion", "could_not_run"):
                 return
@@ -256,6 +260,7 @@ class Runner:
                     file.writelines(json.dumps({"run": run.number, **event}) + "\n" for event in events)
                 if course is not None:
                     course.events, course.waits, course.ended_ns = events, measurement.waits(), measurement.ended_ns
+                    course.lags = measurement.lags
 
 
 @dataclass(slots=True)
@@ -264,6 +269,7 @@ class _Course:
 
     events: Sequence[Event] = ()
     waits: Iterable[tuple[float, float]] = ()
+    lags: Iterable[tuple[int, int]] = ()
     ended_ns: int = 0
 
 
@@ -306,6 +312,8 @@ async def _prepare(scenario: Scenario, cluster: ScenarioCluster) -> None:
         cluster._accepted = scenario.accepted - {"rejected"}
         await cluster.configure("cluster", scenario.settings)
     cluster._accepted = scenario.accepted
+    if scenario.readers:
+        await reading.start(scenario, cluster)
 
 
 def _timeout_ms(scenario: Scenario, cluster: ScenarioCluster) -> float:
@@ -318,7 +326,9 @@ def _shielded() -> trio.CancelScope:
     return trio.CancelScope(shield=True, deadline=trio.current_time() + CLEAN_UP_WITHIN_S)
 
 
-async def _restoring(run: Run, work: Callable[[ScenarioCluster], Awaitable[object]], cluster: ScenarioCluster) -> None:
+async def _restoring(
+    run: Run, scenario: Scenario, work: Callable[[ScenarioCluster], Awaitable[object]], cluster: ScenarioCluster
+) -> None:
     """Do the work on a user's cluster, and give that cluster its earlier settings and load afterwards."""
     before = await _load_of(cluster)
     cluster._past = cluster._past.after(await cluster.events(since=0), None)  # those events are not the run's
@@ -331,11 +341,13 @@ async def _restoring(run: Run, work: Callable[[ScenarioCluster], Awaitable[objec
             try:
                 journal.topics.clear()  # its topics stay
                 await cluster._undo(journal)
+                if scenario.readers:
+                    await reading.remove(cluster)
                 run.warnings += journal.remarks
                 if await _load_of(cluster) != before:
                     await Cluster.load(cluster, before.rate, topic=before.topic)
                 problem = ""
-            except (AssertionError, ClusterError) as error:
+            except (AssertionError, ClusterError, KafkaError) as error:
                 problem = str(error)
         if problem:
             run.warnings.append("the cluster may still have the scenario's settings and load")

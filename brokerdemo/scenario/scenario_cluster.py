@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from itertools import islice
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 import trio
 
@@ -14,6 +14,7 @@ from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
 from brokerdemo.cluster.external import notices
+from brokerdemo.cluster.replies import RestartReply
 from brokerdemo.cluster.up_options import parse_load
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.event_types import RecordsChecked
@@ -78,6 +79,8 @@ class ScenarioCluster(Cluster):
         self._lost_before_deletion = 0
         """The records of stopped loads that were already missing when the scenario deleted their topic."""
         self._restarts: list[Restarted] = []
+        self._stops: list[str] = []
+        """The ids under which the supervisor reports on those restarts."""
         self._waited_for: set[tuple[str, str]] = set()
         """The id of a fault and the metric, for each call of `writable` or `replicated`."""
         self._disturbed_ns: int | None = None
@@ -94,13 +97,17 @@ class ScenarioCluster(Cluster):
         other = ScenarioCluster(self._client, **shared, **options)
         other._protected_topics, other._journal = self._protected_topics, self._journal
         other._past, other._last_load = past, self._last_load
+        other.readers._group = self.readers._group
         return other
 
     async def _ask[Reply](self, call: verbs.Call[Reply]) -> Reply:
         earlier_records.check(call, self._protected_topics)
         if call.verb in balance.DISTURBANCES and not self._is_cleaning_up:
             self._disturbed_ns = time.monotonic_ns()
-        return await super()._ask(call)
+        reply = await super()._ask(call)
+        if call.verb == "restart" and (report := cast("RestartReply", reply).get("report")):
+            self._stops.append(report["stop"])
+        return reply
 
     async def steady(self, *, within: str = LONGEST, leaders: bool = True) -> None:
         await super().steady(within=within, leaders=leaders)
@@ -123,6 +130,8 @@ class ScenarioCluster(Cluster):
         return await super().replicated(fault, within=within)
 
     async def load(self, rate: str = "200/s", *, topic: str | None = None) -> None:
+        if self.readers._group:
+            raise ClusterError(Code.USAGE, "the load cannot change while readers read it", "", "@scenario(load=...)")
         self._last_load = parse_load(rate), topic
         if self._began_ns is not None:
             await self._stop_load(self._began_ns)

@@ -31,7 +31,7 @@ class Period(NamedTuple):
 
 
 class Soak:
-    """Collects the runs. `waits` and `periods` are filled by `finish`."""
+    """Collects the runs. `waits`, `lags` and `periods` are filled by `finish`."""
 
     def __init__(self, directory: Path, thresholds: Sequence[Threshold]) -> None:
         self.limits = [it for it in thresholds if it.is_upper_limit and it.aggregation != "count"]
@@ -42,10 +42,12 @@ class Soak:
         self.worst: Run | None = None
         self.waits: list[tuple[float, float]] = []
         """When writes were due, in seconds since the start, and how many milliseconds they have waited."""
+        self.lags: list[tuple[float, int]] = []
+        """The peaks of the readers' lag, each after its time in seconds since the start."""
         self.periods: list[Period] = []
         self._file = tempfile.TemporaryFile(dir=directory)  # noqa: SIM115 (`finish` closes it)
 
-    def add(self, run: Run, waits: Iterable[tuple[float, float]]) -> None:
+    def add(self, run: Run, waits: Iterable[tuple[float, float]], lags: Iterable[tuple[int, int]] = ()) -> None:
         """Store a run that has ended. `waits` has the due time of writes in nanoseconds, and their waits."""
         self.latest, self.seconds = run, self.since_start_s(time.monotonic_ns())
         if self.worst is None or run.badness(self.limits) > self.worst.badness(self.limits):
@@ -57,7 +59,8 @@ class Soak:
             slice_s = round(self.since_start_s(due_ns) * WAITS_PER_S) / WAITS_PER_S
             longest[slice_s] = max(wait_ms, longest.get(slice_s, 0))
         periods = [self._period_of(run, fault) for fault in run.faults]
-        pickle.dump((replace(run, faults=[], before=None), sorted(longest.items()), periods), self._file)
+        peaks = [(self.since_start_s(t_ns), lag) for t_ns, lag in lags]
+        pickle.dump((replace(run, faults=[], before=None), sorted(longest.items()), peaks, periods), self._file)
 
     def finish(self) -> list[Run]:
         """Read the runs back, and return them."""
@@ -65,9 +68,10 @@ class Soak:
         with self._file, suppress(EOFError, pickle.UnpicklingError):  # the end of the file
             self._file.seek(0)
             while True:
-                run, waits, periods = pickle.load(self._file)
+                run, waits, peaks, periods = pickle.load(self._file)
                 runs.append(self.worst if self.worst and self.worst.number == run.number else run)
                 self.waits += waits
+                self.lags += peaks
                 self.periods += periods
         return runs
 

@@ -10,14 +10,14 @@ from typing import Final, NamedTuple
 
 from brokerdemo.common.visible_text import visible_line
 from brokerdemo.faults.kinds import GROUPS
-from brokerdemo.observe.metrics import Kind
+from brokerdemo.observe.metrics import OF_READERS, Kind
 from brokerdemo.observe.statements.conditions import grouped
 from brokerdemo.scenario import comparison
 from brokerdemo.scenario.failover_stages import STAGES, Stages
 from brokerdemo.scenario.intervals import CONFIDENCE, CONFIDENCE_MIN, Estimate, median_of_runs
 from brokerdemo.scenario.result import Result
 from brokerdemo.scenario.run import INTERRUPTED
-from brokerdemo.scenario.thresholds import RATIO, Threshold, aggregate, missing_note, shown, unit_of
+from brokerdemo.scenario.thresholds import RATIO, Threshold, aggregate, missing_note, shown, unit_of, without_tags
 
 MISSING: Final = "missing"
 NOT_ENDED: Final = "not ended"
@@ -100,10 +100,10 @@ class _Source(NamedTuple):
 
     def median(self, metric: str) -> Estimate | None:
         """Return the median. It has no confidence if the longest values are lacking, because they have not ended."""
-        runs = [[it.value for it in run.samples_of(metric, self.fault_kind)] for run in self.result.measured_runs]
+        runs = [run.samples_of(metric, self.fault_kind) for run in self.result.measured_runs]
         if not any(runs):
             return None
-        median = median_of_runs(list(filter(None, runs)))
+        median = median_of_runs([[aggregate("med", [it], "ms") for it in run] for run in runs if run])
         return median._replace(confidence=0) if self.unended_ms(metric) else median
 
     def ratio(self, metric: str) -> Estimate | None:
@@ -159,6 +159,7 @@ def _main_metric(results: Sequence[Result]) -> str:
     named = [*(threshold.metric for threshold in scenario.thresholds), *scenario.metrics]
     candidates = [
         *(threshold.metric for threshold in scenario.thresholds if threshold.is_ratio),
+        *(metric for metric in named if without_tags(metric) in OF_READERS and scenario.kind_of(metric) == "ms"),
         *(metric for metric in named if scenario.kind_of(metric) == "ms"),
         *(["writable_ms"] if "writable_ms" in measured else []),
         *scenario.metrics,
@@ -212,7 +213,9 @@ def _sample_sizes(sources: Sequence[_Source]) -> dict[Column, list[str]]:
 
 def _further_aggregations(metric: str, kind: Kind, sources: Sequence[_Source]) -> Iterator[str]:
     """Yield the aggregations of the main metric that say more than its first column."""
-    if kind != "rate" and any(len(source.values(metric) + source.unended_ms(metric)) > 1 for source in sources):
+    has_several = any(len(source.values(metric) + source.unended_ms(metric)) > 1 for source in sources)
+    if kind != "rate" and (has_several or metric == "delivery_ms"):
+        yield from ["p(99)"] if metric == "delivery_ms" else []
         yield "max"
     has_several_per_run = any(len(source.values(metric)) > len(source.result.measured_runs) for source in sources)
     if kind == "count" and has_several_per_run:
@@ -272,6 +275,8 @@ def _other_columns(main: str, sources: Sequence[_Source]) -> list[Column]:
         scenario = source.result.scenario
         columns += [Column(metric, _USUAL_AGGREGATION[kind]) for metric, kind in scenario.metrics.items()]
         columns += [Column(it.metric, RATIO) for it in scenario.thresholds if it.is_ratio and not it.fault_kind]
+        columns += [Column(metric, "max") for metric in ("caught_up_ms", "peak_lag") if source.values(metric)]
+        columns += [Column(it.metric, it.aggregation) for it in scenario.thresholds if it.group and not it.fault_kind]
         if source.fault_kind and source.values("unavailable_ms"):
             columns.append(Column("unavailable_ms", "max"))
     of_variants = [source for source in sources if source.result.scenario.variant and not source.fault_kind]

@@ -10,13 +10,16 @@ import math
 import operator
 import re
 import statistics
+from bisect import bisect_left
+from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from decimal import Decimal
+from itertools import accumulate
 from typing import Final
 
 from brokerdemo.faults.kinds import GROUPS
-from brokerdemo.observe.metrics import BUILT_IN, Kind
+from brokerdemo.observe.metrics import BUILT_IN, OF_GROUPS, Kind
 from brokerdemo.scenario.intervals import Estimate
 
 RATIO: Final = "ratio"
@@ -25,7 +28,9 @@ _EXPRESSION = re.compile(
     r"\s*(?P<aggregation>min|avg|med|max|count|rate|ratio|p\s*\(\s*(?P<rank>\d+(\.\d+)?)\s*\)|p(?P<bare_rank>\d+))"
     r"\s*(?P<op><=|>=|==|!=|<|>)\s*(?P<number>\S+?)\s*(?P<unit>ms|s|m|%)?\s*"
 )
-_NAME = re.compile(r"(?P<metric>.*?)(\{\s*(?P<fault_kind>[^{}]*?)\s*\})?", re.DOTALL)
+_NAME = re.compile(
+    r"(?P<metric>.*?)(\{\s*(?P<fault_kind>[^{}]*?)\s*((?<=[{\s,])group=(?P<group>.+?)\s*)?\})?", re.DOTALL
+)
 _UNITS: Final[Mapping[str, int | Decimal]] = {"": 1, "ms": 1, "s": 1000, "m": 60_000, "%": Decimal("0.01")}
 _OPERATORS: Mapping[str, Callable[[float, float], bool]] = {
     "<": operator.lt,
@@ -50,6 +55,8 @@ class Sample:
     fault: str = ""
     period_ms: float | None = None
     """If the value is a share of some time: the length of that time."""
+    spread: tuple[tuple[float, int], ...] = ()
+    """If it stands for many records: each value, with its number of records. `value` is then the greatest."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,8 +89,15 @@ class Threshold:
     """If set, only the values of this kind of fault count."""
 
     @property
+    def group(self) -> str:
+        """The user's consumer group that the threshold is about, or "". It is a part of `metric`."""
+        return self.metric.partition("{group=")[2].removesuffix("}")
+
+    @property
     def name(self) -> str:
         """The metric as it was written, such as `writable_ms{kill}`."""
+        if self.fault_kind and self.group:
+            return self.metric.replace("{", f"{{{self.fault_kind},", 1)
         return f"{self.metric}{{{self.fault_kind}}}" if self.fault_kind else self.metric
 
     @property
@@ -143,6 +157,15 @@ class ThresholdVerdict:
         return row
 
 
+def for_group(metric: str, group: str) -> str:
+    """Return the name under which a metric of a user's consumer group is recorded."""
+    return f"{metric}{{group={group}}}"
+
+
+def without_tags(name: str) -> str:
+    return name.partition("{")[0]
+
+
 def finite(value: float | None) -> float | None:
     """Replace infinity, which JSON lacks, by None."""
     return value if value is not None and math.isfinite(value) else None
@@ -166,17 +189,20 @@ def parse_threshold(name: str, expr: str) -> Threshold:
         raise ThresholdError(f"{name}: {parts['number'] + unit!r} in {expr!r} is not a number: write one such as 1500")
     if rank is not None and not 0 < float(rank) <= 100:
         raise ThresholdError(f"{name}: p({rank}) does not exist: write p(0.1) to p(100)")
-    if named["fault_kind"] not in (None, *GROUPS):
+    metric, group, fault_kind = named["metric"], named["group"], (named["fault_kind"] or "").rstrip(", ")
+    if group and metric not in OF_GROUPS:
+        raise ThresholdError(f"{name}: of your own group, the brokers can measure only {', '.join(OF_GROUPS)}")
+    if fault_kind not in GROUPS and (fault_kind or (name != metric and not group)):
         raise ThresholdError(f"{name}: there is no such kind of fault; there are {', '.join(GROUPS)}")
     return Threshold(
-        metric=named["metric"],
+        metric=for_group(metric, group) if group else metric,
         expr=expr.strip(),
         aggregation=f"p({rank})" if rank else parts["aggregation"],
         percentile=float(rank or 0),
         op=parts["op"],
         limit=limit,
         unit=unit,
-        fault_kind=named["fault_kind"] or "",
+        fault_kind=fault_kind,
     )
 
 
@@ -197,7 +223,7 @@ def parse_all(
     """
     thresholds: list[Threshold] = []
     for metric, written in declared.items():
-        kind_of(metric.partition("{")[0], metrics)  # a misspelt name is refused even without a limit
+        kind_of(without_tags(metric), metrics)  # a misspelt name is refused even without a limit
         expressions = [str(written)] if isinstance(written, (str, int, float)) else list(written)
         thresholds += [parse_threshold(metric, expr) for expr in expressions]
     thresholds += [parse_flag(text) for text in extra]
@@ -211,8 +237,8 @@ def kind_of(metric: str, own: Mapping[str, Kind]) -> Kind:
     """Return the kind of one of a scenario's `own` metrics, or of a built-in one. Raise ThresholdError for another."""
     if metric in own:
         return own[metric]
-    if metric in BUILT_IN:
-        return BUILT_IN[metric].kind
+    if without_tags(metric) in BUILT_IN:
+        return BUILT_IN[without_tags(metric)].kind
     raise ThresholdError(
         f"{metric}: nothing records this metric; there are {', '.join(sorted({*BUILT_IN, *own}))}, "
         f"and a scenario adds its own with metrics={{'{metric}': 'ms'}}"
@@ -242,34 +268,44 @@ def unit_of(aggregation: str, kind: Kind) -> str:
     return "ms" if kind == "ms" and aggregation not in ("count", RATIO) else ""
 
 
-def nearest_rank(values: Sequence[float], percentile: float) -> float:
+def counts_of(samples: Iterable[Sample]) -> Counter[float]:
+    """Return how often each value was measured."""
+    counts = Counter[float]()
+    for sample in samples:
+        for value, times in sample.spread or [(sample.value, 1)]:
+            counts[value] += times
+    return counts
+
+
+def nearest_rank(values: Sequence[float] | Counter[float], percentile: float) -> float:
     """Return the smallest value that is greater than or equal to `percentile` percent of the values."""
-    ordered = sorted(values)
+    counts = Counter(values)
+    ordered = sorted(counts)
     # The epsilon keeps p(95) of 20 values at rank 19 despite floating-point rounding.
-    rank = math.ceil(percentile / 100 * len(ordered) - 1e-9)
-    return ordered[max(rank, 1) - 1]
+    rank = math.ceil(percentile / 100 * counts.total() - 1e-9)
+    return ordered[bisect_left(list(accumulate(counts[value] for value in ordered)), rank)]
 
 
 def aggregate(aggregation: str, samples: Sequence[Sample], kind: Kind) -> float:
     """Reduce the samples to one number. `count` sums a metric of kind `count`, and counts the samples of others."""
-    values = [sample.value for sample in samples]
+    values, counts = [sample.value for sample in samples], counts_of(samples)
     assert values
     match aggregation:
         case "min":
-            return min(values)
+            return min(counts)
         case "max":
             return max(values)
         case "avg":
-            return statistics.fmean(values)
+            return statistics.fmean(counts.keys(), counts.values())
         case "med":
-            return statistics.median(values)
+            return nearest_rank(counts, 50) if samples[0].spread else statistics.median(values)
         case "rate":  # a value between 0 and 1 is a share already, and any other counts as true
             shares = [value if 0 <= value <= 1 else 1 for value in values]
             return statistics.fmean(shares, [sample.period_ms or 1 for sample in samples])
         case "count":
-            return sum(values) if kind == "count" else len(values)
+            return sum(values) if kind == "count" else counts.total()
         case _:
-            return nearest_rank(values, float(aggregation.strip("p()")))
+            return nearest_rank(counts, float(aggregation.strip("p()")))
 
 
 def judge(
@@ -285,12 +321,13 @@ def judge(
             threshold, None, 0, passed=False, note="; ".join(notes) or "nothing in the run measured it"
         )
     value = aggregate(threshold.aggregation, samples, kind)
-    if threshold.percentile and is_maximum([sample.value for sample in samples], threshold.percentile):
-        notes.append(f"{threshold.aggregation} of {len(samples)} = max")
+    counts = counts_of(samples)
+    if threshold.percentile and is_maximum(counts, threshold.percentile):
+        notes.append(f"{threshold.aggregation} of {counts.total()} = max")
     pick = min if threshold.op in (">", ">=") else max
     worst = pick(samples, key=lambda sample: sample.value)
     passed = not missing and threshold.is_met_by(value)
-    return ThresholdVerdict(threshold, value, len(samples), passed, "; ".join(notes), worst)
+    return ThresholdVerdict(threshold, value, counts.total(), passed, "; ".join(notes), worst)
 
 
 def missing_note(missing: Sequence[NoValue], measured: int) -> str:
@@ -299,9 +336,9 @@ def missing_note(missing: Sequence[NoValue], measured: int) -> str:
     return f"{of}: run {first.run}{f', fault {first.fault}' if first.fault else ''}: {first.why}"
 
 
-def is_maximum(values: Sequence[float], percentile: float) -> bool:
+def is_maximum(counts: Counter[float], percentile: float) -> bool:
     """Return True if there are several values and this percentile equals their maximum."""
-    return len(values) > 1 and nearest_rank(values, percentile) == max(values)
+    return counts.total() > 1 and nearest_rank(counts, percentile) == max(counts)
 
 
 def summary(samples: Sequence[Sample], kind: Kind) -> dict[str, object]:
@@ -311,7 +348,7 @@ def summary(samples: Sequence[Sample], kind: Kind) -> dict[str, object]:
     aggregations = {"min": "min", "med": "med", "p95": "p(95)", "max": "max"}
     aggregations |= {"count": {"total": "count"}, "rate": {"rate": "rate"}}.get(kind, {})
     values = {key: aggregate(aggregation, samples, kind) for key, aggregation in aggregations.items()}
-    return {"n": len(samples), **values, "unit": kind}
+    return {"n": counts_of(samples).total(), **values, "unit": kind}
 
 
 def number(value: float, unit: str = "", thresholds: Iterable[Threshold] = ()) -> str:

@@ -33,7 +33,8 @@ ITEM_SEPARATOR: Final = "+"
 """Separates the items of one value, as in `kinds=kill+pause`. A comma separates the values."""
 _OF_TOPICS: Final = {"partitions": "partitions", "replication_factor": "rf"}
 _OPTIONS: Final = {name: field for name, field in FIELDS.items() if name != "seed" and not up_options()[field].secret}
-_OF_RUNNING_CLUSTER: Final = ("load",)
+_OF_READERS: Final = {"readers": "declared_readers", "group_protocol": "declared_protocol"}
+_OF_RUNNING_CLUSTER: Final = ("load", *_OF_READERS)
 """The options that can vary without starting a cluster. So can settings and parameters."""
 
 
@@ -121,8 +122,8 @@ def _check_name(scenario: Scenario, name: str, running: str) -> None:
     key, parameters = _key(name), parameters_of(scenario)
     if key in parameters or _is_setting(name):
         return
-    if key not in _OPTIONS and key not in _OF_TOPICS:
-        names = [known.replace("_", "-") for known in (*parameters, *_OF_TOPICS, *_OPTIONS)]
+    if key not in (*_OPTIONS, *_OF_TOPICS, *_OF_READERS):
+        names = [known.replace("_", "-") for known in (*parameters, *_OF_TOPICS, *_OF_READERS, *_OPTIONS)]
         similar = difflib.get_close_matches(name, names, 1)
         hint = f"did you mean {similar[0]}?" if similar else f"it can vary a setting, or {', '.join(names)}"
         raise ValueError(f"{scenario.name} has nothing named {name}; {hint}")
@@ -138,6 +139,7 @@ def _is_setting(name: str) -> bool:
 def _variant(scenario: Scenario, values: Mapping[str, Any]) -> Scenario:
     parameters = parameters_of(scenario)
     arguments, options, settings, of_topics = {}, {}, {}, {}
+    of_readers: dict[str, Any] = {}
     labels = {name: _label(value) for name, value in values.items()}
     for name, value in values.items():
         key = _key(name)
@@ -147,6 +149,8 @@ def _variant(scenario: Scenario, values: Mapping[str, Any]) -> Scenario:
         try:
             if key in parameters:
                 arguments[key] = _argument(scenario, parameters[key], value)
+            elif key in _OF_READERS:
+                of_readers[_OF_READERS[key]] = _converted(labels[name], int if key == "readers" else str)
             elif key in _OF_TOPICS:
                 of_topics[_OF_TOPICS[key]] = _positive(labels[name])
             else:
@@ -157,9 +161,8 @@ def _variant(scenario: Scenario, values: Mapping[str, Any]) -> Scenario:
         raise ValueError(f"the parameter {unset[0]} of {scenario.name} needs a default, or --vary {unset[0]}=VALUE")
     _check_settings(settings)
     try:
-        variant = replace(
-            scenario, up_fields={**scenario.up_fields, **options} | _with_topics(scenario, options, of_topics)
-        )
+        up_fields = {**scenario.up_fields, **options} | _with_topics(scenario, options, of_topics)
+        variant = replace(scenario, up_fields=up_fields, **of_readers)
     except ValueError as error:
         raise ValueError(f"{' '.join(f'{name}={label}' for name, label in labels.items())}: {error}") from None
     return replace(variant, variant=labels, arguments=arguments, settings=_merged(scenario.settings, settings))

@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Annotated, Any, Concatenate, Protocol
 
 lazy from brokerdemo.cluster import replies
+lazy from brokerdemo.cluster.prober.readers import ReadersReply
 lazy from brokerdemo.cluster.up_options import BROKERS_MAX, LOAD_PER_S_MAX
 lazy from brokerdemo.common.bounds import Bounds
 lazy from brokerdemo.common.event_types import RecordsChecked
@@ -68,6 +69,8 @@ class Faults(Protocol):
     # Replies once the first write is acknowledged. A rate of 0 stops the prober.
     async def load(self, *, rate_per_s: Rate = 0, topic: str | None = None) -> replies.LoadReply: ...
     async def check(self, *, since_ns: Whole | None = None, within_ms: Ms = None) -> RecordsChecked: ...
+    # Controls the consumer group that reads the load. `prober/readers.py` has the arguments of each action.
+    async def readers(self, *, action: str, arguments: Mapping[str, Any]) -> ReadersReply: ...
 
 
 class Events(Protocol):
@@ -177,7 +180,7 @@ def _verb[**P, Reply](method: Callable[Concatenate[Any, P], Awaitable[Reply]]) -
 _S = LocalSupervisor
 ping, drill_lock, status, down = _verb(_S.ping), _verb(_S.drill_lock), _verb(_S.status), _verb(_S.down)
 kill, pause, resume, restart = _verb(_S.kill), _verb(_S.pause), _verb(_S.resume), _verb(_S.restart)
-heal, load, check = _verb(_S.heal), _verb(_S.load), _verb(_S.check)
+heal, load, check, readers = _verb(_S.heal), _verb(_S.load), _verb(_S.check), _verb(_S.readers)
 events, await_, emit = _verb(_S.events), _verb(_S.await_), _verb(_S.emit)
 timeline, incident, stop_report = _verb(_S.timeline), _verb(_S.incident), _verb(_S.stop_report)
 topics_create, topics_list, topics_delete = _verb(_S.topics_create), _verb(_S.topics_list), _verb(_S.topics_delete)

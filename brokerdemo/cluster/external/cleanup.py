@@ -13,7 +13,7 @@ import trio
 from brokerdemo.cluster.external.brokers import BrokerControl, for_all
 from brokerdemo.cluster.external.commands import ExternalOptions
 from brokerdemo.cluster.external.guards import Reading
-from brokerdemo.cluster.external.journal import Leftover, settings_repairs
+from brokerdemo.cluster.external.journal import Leftover, group_repair, settings_repairs
 from brokerdemo.cluster.external.observer import Observer
 from brokerdemo.cluster.external.reconciler import Phase
 from brokerdemo.cluster.external.resources import RunResources
@@ -48,6 +48,7 @@ class Cleanup:
         self._not_back: dict[int, str] = {}
         """Why each broker could not be restored."""
         self._command = Selection(bootstrap=options.bootstrap, client_config=options.client_config).command
+        self._bootstrap = options.bootstrap
         self._is_shared = options.shared
         self._observer = observer
         self._admin = admin
@@ -62,6 +63,9 @@ class Cleanup:
         for scope, settings in list(journal.settings.items()):
             repairs = settings_repairs(scope, settings, self._command)
             await self._attempt(f"{scope} has the run's settings", partial(self._restore_settings, scope), *repairs)
+        for group in list(resources.groups):
+            repair = group_repair(self._bootstrap, group)
+            await self._attempt(f"the group {group} is not deleted", partial(self._delete_group, group), repair)
         repairs = [self._command("topics", "delete", topic) for topic in resources.created_topics()]
         delete = partial(journal.delete_topics, resources, self.undone.append)
         await self._attempt("the run's topics are not deleted", delete, *repairs)
@@ -76,6 +80,10 @@ class Cleanup:
             await work()
         except (ClusterError, KafkaError, ConnectionEnded) as error:
             self._problems.append(_problem(what, str(error), *repairs))
+
+    async def _delete_group(self, group: str) -> None:
+        await self._resources.delete_group(group)
+        self.undone.append(f"deleted the group {group}")
 
     async def _restore_settings(self, scope: str) -> None:
         await self._resources.journal.restore_settings(self._resources, scope, self.undone.append)

@@ -157,10 +157,14 @@ class DrillLock:
         """Return False if a request for a coordinator would create a topic that nobody could safely delete again."""
         for broker, address in self._metadata.addresses.items():
             self._connections.learn_address(broker, address)
-        if OFFSETS_TOPIC in self._metadata.topic_ids or await self._admin.is_forbidden(OFFSETS_TOPIC):
+        if await self.has_offsets_topic():
             return True
         self.why_only_here = _NO_OFFSETS_TOPIC
         return False
+
+    async def has_offsets_topic(self) -> bool:
+        """Return True if the cluster has the topic of the groups' offsets, or hides it from this client."""
+        return OFFSETS_TOPIC in self._metadata.topic_ids or await self._admin.is_forbidden(OFFSETS_TOPIC)
 
     def _note_failure(self, error: KafkaError) -> None:
         is_denied = error.code is ErrorCode.GROUP_AUTHORIZATION_FAILED

@@ -22,6 +22,7 @@ from brokerdemo.cluster.external.external_cluster import ExternalCluster, unfit
 from brokerdemo.cluster.external.guards import Reading
 from brokerdemo.cluster.external.supervisor import Needs
 from brokerdemo.cluster.external.topic_defaults import TopicDefaults
+from brokerdemo.cluster.prober.readers import GROUP
 from brokerdemo.cluster.up_options import TopicSpec
 from brokerdemo.common.errors import ClusterError
 from brokerdemo.common.internal_topics import PROBER_TOPIC
@@ -52,6 +53,7 @@ class Declared:
     topics: Sequence[TopicSpec] = ()
     settings: Mapping[str, str] = field(default_factory=dict)
     load_per_s: int = 0
+    readers: int = 0
 
 
 class Effect(TypedDict):
@@ -102,6 +104,8 @@ class Plan(TypedDict):
     ignored_settings: list[str]
     """The declared settings that only brokerdemo has."""
     load_per_s: int
+    readers: int
+    """The members of the consumer group that would read the load."""
     waits_for: str | None
     """The drill that holds the cluster's lock now."""
 
@@ -145,6 +149,7 @@ async def _foresee(cluster: ExternalCluster, needs: Needs, declared: Declared) -
         await _failure_of(checks.fit(needs)),
         await _failure_of(checks.topics()),
         await _failure_of(checks.settings()),
+        await _failure_of(checks.readers()),
         await _failure_of(checks.leaders()),
     ]
     all_sets = combinations(plan["brokers"], plan["down_at_once"]) if plan["down_at_once"] > 1 else ()
@@ -185,6 +190,7 @@ def _plan(setup: Setup, reading: Reading, needs: Needs, declared: Declared, hold
         settings=dict(declared.settings),
         ignored_settings=[],
         load_per_s=declared.load_per_s,
+        readers=declared.readers,
         waits_for=holder,
     )
 
@@ -229,6 +235,11 @@ class _Checks:
         if PROBER_TOPIC in operations:
             operations[PROBER_TOPIC] |= {"Read": READ, "Write": WRITE}
         await self._check_acls(operations, "the run's topics cannot be used or deleted")
+
+    async def readers(self) -> None:
+        if self._plan["readers"]:
+            self.unchecked.append(f"whether the client has Read and Delete on the groups {GROUP}-*")
+            await self._cluster.check_may_have_group()
 
     async def _check_acls(self, operations: Mapping[str, Mapping[str, int]], consequence: str) -> None:
         """Raise ClusterError unless the client may do these operations, which are given by topic and by name."""
@@ -352,6 +363,8 @@ def _plan_rows(result: DryRun) -> Iterator[tuple[str, str]]:
         yield "topic", f"{topic['name']} {'exists, and is used and kept' if topic['exists'] else new}"
     if plan["load_per_s"]:
         yield "load", f"{plan['load_per_s']} writes/s to {PROBER_TOPIC}"
+    if plan["readers"]:
+        yield "readers", f"{plan['readers']} in a new group {GROUP}-*, which is deleted afterwards"
     reach = "only for the topics that the run creates" if result["shared"] else "for the whole cluster"
     for key, value in plan["settings"].items():
         yield "setting", f"{key}={value} {reach}, until the run ends"

@@ -228,6 +228,12 @@ class ExternalCluster:
             why = f"the client lacks Describe on {OFFSETS_TOPIC}"
             raise ClusterError(Code.NOT_FOUND, f"the coordinator of {name} cannot be found", why, "grant that ACL")
 
+    async def check_may_have_group(self) -> None:
+        """Raise ClusterError if a group would create the offsets topic, which no cleanup can safely delete again."""
+        if self.options.shared and not await self.lock.has_offsets_topic():
+            what = f"the readers would create {OFFSETS_TOPIC}, which this cluster does not have"
+            raise ClusterError(Code.SCENARIO_BROKEN, what, "", "--dedicated, or run any consumer group first")
+
     async def leave(self) -> list[str]:
         """Restore the cluster, once. For each step that has failed, return a message with the command to repeat it."""
         async with self._leaving:
@@ -265,6 +271,7 @@ class ExternalCluster:
             client_config=self.options.client_config and os.path.abspath(self.options.client_config),
             brokers=self.brokers.not_back(),
             topics=self.resources.topics_to_delete(),
+            groups=list(self.resources.groups),
             settings=self.resources.journal.settings,
             other_leaders=self._other_leaders,
             problems=self._problems,
@@ -290,7 +297,9 @@ class ExternalCluster:
                 if error.code is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:  # its settings were deleted with it
                     settings[scope] = {key: value for key, value in earlier.items() if value is not None}
         topic_ids = {name: journal.id_text(topic_id) for name, topic_id in self.metadata.topic_ids.items()}
-        return Evidence(reading=reading, topic_ids=topic_ids, settings=settings)
+        listing = await self.admin.group_listing() if record.get("groups") else None
+        groups = None if listing is None or listing.incomplete else {group.group_id for group in listing.groups}
+        return Evidence(reading=reading, topic_ids=topic_ids, settings=settings, groups=groups)
 
     def _earlier_journals(self) -> list[tuple[JournalFile, Record]]:
         if self._owner is None:

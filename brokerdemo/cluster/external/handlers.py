@@ -5,6 +5,7 @@ A request that only a brokerdemo cluster supports is rejected with an error that
 
 import os
 from collections.abc import Mapping
+from typing import Any
 
 import trio
 
@@ -23,6 +24,7 @@ from brokerdemo.cluster.external.external_cluster import ExternalCluster, not_a_
 from brokerdemo.cluster.external.requirements import ONLY_HERE
 from brokerdemo.cluster.kafka_admin import KafkaAdmin, ms_since
 from brokerdemo.cluster.prober.producer import CHECK_WITHIN_MS
+from brokerdemo.cluster.prober.readers import GROUP, ReadersReply
 from brokerdemo.cluster.replies import (
     BrokerSummary,
     DownReply,
@@ -258,6 +260,12 @@ class ExternalRequests(DrillAdmin, EventRequests, AnySupervisor):
 
     async def check(self, *, since_ns: int | None = None, within_ms: Ms = None) -> RecordsChecked:
         return await self.cluster.load.check(since_ns, CHECK_WITHIN_MS if within_ms is None else within_ms)
+
+    async def readers(self, *, action: str, arguments: Mapping[str, Any]) -> ReadersReply:
+        if action == "create":
+            await self.cluster.check_may_have_group()
+            arguments = {**arguments, "group": self.cluster.resources.new_group(GROUP)}
+        return await self.cluster.load.readers(action, arguments)
 
 
 async def _prepare_fault(cluster: ExternalCluster, targets: Targets) -> None:

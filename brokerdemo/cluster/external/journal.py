@@ -7,11 +7,12 @@ ends, and the next run on the same cluster. The journal says only what may be le
 import fcntl
 import json
 import os
-from collections.abc import Callable, Iterator, Mapping
+import shlex
+from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import NamedTuple, Protocol, TypedDict, cast
+from typing import NamedTuple, NotRequired, Protocol, TypedDict, cast
 
 from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.external.drill_report import DrillReport, FinalState, health_of, state_in_words
@@ -45,6 +46,8 @@ class Record(TypedDict):
     brokers: list[StoppedBroker]
     topics: dict[str, str | None]
     """The id of each topic that the run has created, or null if the creation is not confirmed."""
+    groups: NotRequired[list[str]]
+    """The consumer groups of the run's readers."""
     settings: Mapping[str, Settings]
     """The earlier value of each changed setting, by scope."""
     other_leaders: dict[str, int]
@@ -61,6 +64,8 @@ class Evidence:
     topic_ids: Mapping[str, str | None]
     settings: Mapping[str, Settings]
     """The own settings of each of the journal's scopes that could be read."""
+    groups: Collection[str] | None = None
+    """All consumer groups, if they have been listed."""
 
 
 class WriteJournal(Protocol):
@@ -99,6 +104,9 @@ def leftovers(record: Record, evidence: Evidence | None) -> Iterator[Leftover]:
     yield from _brokers_left(record, evidence)
     yield from _settings_left(record, evidence, command)
     yield from _topics_left(record, evidence, command)
+    for group in record.get("groups", ()):
+        if evidence is None or evidence.groups is None or group in evidence.groups:
+            yield Leftover(f"the group {group} may be left behind", [group_repair(record["drill"]["bootstrap"], group)])
     yield from _leaders_left(record, evidence, command)
 
 
@@ -181,6 +189,11 @@ def settings_repairs(scope: str, earlier: Settings, command: Callable[..., str])
         command("config", "unset", scope, key) if value is None else command("config", "set", scope, f"{key}={value}")
         for key, value in earlier.items()
     ]
+
+
+def group_repair(bootstrap: str, group: str) -> str:
+    """Return the command of Apache Kafka that deletes a group."""
+    return shlex.join(["kafka-consumer-groups.sh", "--bootstrap-server", bootstrap, "--delete", "--group", group])
 
 
 def id_text(topic_id: object) -> str | None:

@@ -1,6 +1,8 @@
 """Runs the prober for an external cluster, in the supervisor's own event loop."""
 
+from collections.abc import Mapping
 from itertools import count
+from typing import Any
 
 import trio
 
@@ -8,6 +10,7 @@ from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.external.commands import PATIENCE_MS
 from brokerdemo.cluster.prober.main import Prober, ProberOptions
 from brokerdemo.cluster.prober.producer import CHECK_WITHIN_MS
+from brokerdemo.cluster.prober.readers import ReadersReply
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.event_types import BaseEvent, FaultInjected, FirstAck, ProcessExited, RecordsChecked, is_a
 from brokerdemo.common.events import JSON
@@ -82,6 +85,12 @@ class Load:
             if is_a(record.event, RecordsChecked) and record.event.get("check") == number:
                 return record.event
         raise AssertionError("the event log has no end")
+
+    async def readers(self, action: str, arguments: Mapping[str, Any]) -> ReadersReply:
+        """Pass a request on to `Prober.readers`."""
+        if self._prober is None:
+            return {"problem": "the prober is not running"}
+        return await self._prober.readers(action, arguments)
 
     async def probe(self) -> bool:
         """Have the prober write to every partition and report any stall. Return False if it has not done so."""

@@ -36,6 +36,7 @@ _UNREPORTED_EVENTS: Final = (
 )
 """The events of a failover that Kafka's protocol does not reveal."""
 REQUEST_LOGS, FILES, START_OPTIONS, MAJORITY_DOWN = "watch", "files", "options", "majority"
+GROUP_METRICS: Final = "groups"
 _DECLARABLE: Final = {
     "network": "faults of the network",
     "disk": "faults of disks",
@@ -48,6 +49,7 @@ _DECLARABLE: Final = {
 ONLY_HERE: Final = {
     **_DECLARABLE,
     FILES: "the files of the brokers",
+    GROUP_METRICS: "brokers that measure your own consumer groups",
     START_OPTIONS: "the options with which a cluster is started",
     MAJORITY_DOWN: "most brokers to be down at once",
     **{f"event {name}": f"the event {name}" for name in _UNREPORTED_EVENTS},

@@ -1,9 +1,10 @@
-"""The topics and settings of a run on an external cluster, and the journal that undoes them.
+"""The topics, groups and settings of a run on an external cluster, and the journal that undoes them.
 
 `AdminClient` makes the changes, as it does for the commands. Unlike a command, a run then waits until its observer has
 seen them: another broker's metadata may be newer, and a fault is measured against what the observer knew before.
 """
 
+import secrets
 from collections.abc import Collection, Mapping
 
 import trio
@@ -41,6 +42,8 @@ class RunResources:
         self.broker_settings: Mapping[str, str] = {}
         """All settings that a broker of this cluster has, with their values at the start."""
         self.journal = Journal()
+        self.groups: list[str] = []
+        """The consumer groups that the run may have created, and has not deleted."""
         self.measured: set[str] = set()
         """The topics that have counted among the run's, including those that it has deleted since."""
         self.topic_ids = admin.topic_ids
@@ -131,6 +134,26 @@ class RunResources:
         deleted = name, topic_ids.get(name)
         await self._observer.until(lambda: deleted not in self._metadata.topic_ids.items(), f"the deletion of {name}")
         self._metadata.followed.discard(name)
+
+    def new_group(self, prefix: str) -> str:
+        """Return an id that nobody else's group has, and note the group for deletion."""
+        self.groups.append(f"{prefix}-{secrets.token_hex(4)}")
+        self._write_journal(sync=True)
+        return self.groups[-1]
+
+    async def delete_group(self, name: str) -> None:
+        """Delete one of the run's `groups`, and remove its members if their sessions have not expired."""
+        try:
+            await self._admin.remove_group(name)
+        except KafkaError as error:
+            # A client that may not describe a group cannot have joined it.
+            if error.code is not ErrorCode.GROUP_AUTHORIZATION_FAILED or await self._lists_group(name):
+                raise
+        self.groups.remove(name)
+        self._write_journal(sync=False)
+
+    async def _lists_group(self, name: str) -> bool:
+        return any(group.group_id == name for group in await self._admin.groups())
 
     async def in_force(self, scope: str) -> dict[str, str]:
         """Return the effective settings of a scope, without secret ones."""

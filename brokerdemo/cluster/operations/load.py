@@ -1,4 +1,4 @@
-"""The requests `load`, `check` and `acks`, which control and query the prober.
+"""The requests `load`, `check`, `acks` and `readers`, which control and query the prober.
 
 The prober's own topic has one partition per broker, and leadership is returned to each broker whenever possible.
 Otherwise a restarted broker would lead none of the prober's partitions, and its next fault could not be measured.
@@ -6,7 +6,9 @@ Otherwise a restarted broker would lead none of the prober's partitions, and its
 
 import math
 import time
+from collections.abc import Mapping
 from contextlib import suppress
+from typing import Any
 
 import trio
 
@@ -17,6 +19,7 @@ from brokerdemo.cluster.control_socket.verbs import Ms
 from brokerdemo.cluster.operations import topics
 from brokerdemo.cluster.operations.base import Operations
 from brokerdemo.cluster.prober.producer import CHECK_WITHIN_MS
+from brokerdemo.cluster.prober.readers import ReadersReply
 from brokerdemo.cluster.processes.prober import TOPIC, TOPIC_CONFIG
 from brokerdemo.cluster.replies import AcksReply, LoadReply
 from brokerdemo.cluster.waiting import Timeout
@@ -120,6 +123,9 @@ class LoadRequests(Operations):
 
     async def check(self, *, since_ns: int | None = None, within_ms: Ms = None) -> RecordsChecked:
         return await self.context.prober.check(since_ns, CHECK_WITHIN_MS if within_ms is None else within_ms)
+
+    async def readers(self, *, action: str, arguments: Mapping[str, Any]) -> ReadersReply:
+        return await self.context.prober.readers(action, arguments)
 
     async def acks(self, *, since_ns: int | None = None) -> AcksReply:
         since_ns = time.monotonic_ns() if since_ns is None else since_ns

@@ -19,6 +19,8 @@ The supervisor sends each request as one JSON line:
     {"do": "probe", "number": ...}
         Write to every partition. Reply with `{"number": ..., "acks": []}` once each of these writes has been
         acknowledged, or reported as stalled.
+    {"do": "readers", "number": ..., "action": ..., "arguments": {...}}
+        Reply with `{"number": ..., "readers": {...}}`; see `Prober.readers`.
 
 The prober sends its events on the same socket. It exits when the supervisor does.
 """
@@ -28,7 +30,7 @@ import math
 import os
 import socket
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, TypedDict
@@ -37,6 +39,7 @@ import trio
 
 from brokerdemo.cluster.prober.history import CheckResult, Reading
 from brokerdemo.cluster.prober.producer import Crash, Schedule, ScheduledProducer
+from brokerdemo.cluster.prober.readers import Readers, ReadersReply
 from brokerdemo.common.event_types import LoadLimited, ProberEvent, RecordsChecked
 from brokerdemo.common.events import JSON
 from brokerdemo.kafka import record_batch
@@ -149,6 +152,7 @@ class Prober:
         schedule = Schedule(options.rate_per_s, now_ns)
         self._producer = ScheduledProducer(options.topic, options.partitions, schedule, time.time_ns() - now_ns)
         self._sending = ProducerLoop(self._producer, self._connections, nursery, self._emit)
+        self._readers: Readers | None = None
         self._reading = trio.Lock()
         self._passes = 0
         self._last = CheckResult()
@@ -207,8 +211,27 @@ class Prober:
             self._reply({"number": request["number"], "acks": acks})
         elif request["do"] == "probe":
             self._nursery.start_soon(self._probe, request["number"])
+        elif request["do"] == "readers":
+            self._nursery.start_soon(self._answer_for_readers, request)
         elif request["do"] == "check":
             self._nursery.start_soon(self._check, request["since_ns"], request["within_ms"] / 1000, request["about"])
+
+    async def _answer_for_readers(self, request: dict[str, Any]) -> None:
+        reply = await self.readers(request["action"], request["arguments"])
+        self._reply({"number": request["number"], "readers": reply})
+
+    async def readers(self, action: str, arguments: Mapping[str, Any]) -> ReadersReply:
+        """Replace the group of readers if `action` is `create`, or else call the method of that name in `Readers`."""
+        try:
+            if action == "create":
+                await self.readers("stop", {})
+                self._readers = Readers(self._producer, self._connections, self._nursery, **arguments)
+                return {"group": self._readers.group}
+            if self._readers is None:
+                return {"problem": "the prober has none, or has lost them in a restart"}
+            return await self._readers.serve(action, arguments)
+        except (KeyError, TypeError) as error:  # the control socket has not checked the arguments
+            return {"problem": f"the request is invalid: {error!r}"}
 
     def _emit(self, report: Report) -> None:
         report.event["t_ns"], report.event["source"] = report.t_ns, CLIENT_ID

@@ -1,11 +1,12 @@
 """The prober's producer. It writes at a fixed rate and records which writes were acknowledged.
 
 During a fault it writes at least WATCHING_PER_S times a second, so an outage is measured to within a few milliseconds
-whatever the configured load is.
+whatever the configured load is. With readers it keeps its rate, because their lag and percentiles depend on it.
 """
 
 from typing import NamedTuple
 
+from brokerdemo.cluster.prober.deliveries import Deliveries
 from brokerdemo.cluster.prober.history import AckedBatches
 from brokerdemo.common.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.common.event_types import Ack, WritesResumed, WritesStalled
@@ -122,6 +123,8 @@ class ScheduledProducer(Producer):
     def __init__(self, topic: str, partitions: int, schedule: Schedule, wall_clock_ns: int) -> None:
         super().__init__(topic, partitions, keep_rejected=True)
         self.histories: list[AckedBatches] = []
+        self.deliveries: Deliveries | None = None
+        """The accounts of the readers, if there are any."""
         self.waits = Waits()
         self._gaps = Waits()
         self._schedule = schedule
@@ -219,7 +222,8 @@ class ScheduledProducer(Producer):
     def _write(self, partition: int, due_ns: int) -> None:
         self._written[partition] += 1
         timestamp_ms = (due_ns + self._wall_clock_ns) // NS_PER_MS
-        self.add(partition, Record(b"%d" % self._written[partition], timestamp_ms=timestamp_ms), due_ns)
+        key = self.deliveries.key_for(partition, due_ns) if self.deliveries else None
+        self.add(partition, Record(b"%d" % self._written[partition], key, timestamp_ms), due_ns)
 
     def produced(self, attempt: Send, response: PartitionProduceResponse | None, now_ns: int) -> None:
         batch, partition = attempt.batch, self._partitions[attempt.batch.partition]
@@ -250,7 +254,8 @@ class ScheduledProducer(Producer):
         for broker, crashed_ns in list(self._crashed_ns.items()):
             if self.written(crashed_ns) or now_ns > crashed_ns + FAILOVER_NS:
                 del self._crashed_ns[broker]
-        watching = not self._crashed_ns and any(until_ns > now_ns for until_ns in self._watched.values())
+        may_speed_up = not self._crashed_ns and self.deliveries is None
+        watching = may_speed_up and any(until_ns > now_ns for until_ns in self._watched.values())
         self._schedule.change_rate(max(self._usual_per_s, WATCHING_PER_S) if watching else self._usual_per_s, now_ns)
         waiting_max = BACKLOG_MAX // len(self.histories)  # so that one offline partition does not stop the others
         room = sum(max(0, waiting_max - len(partition.due)) for partition in self._partitions)

@@ -4,8 +4,10 @@ The prober is restarted whenever it exits. A new process does not check the reco
 """
 
 import json
+import math
 import signal
 import socket
+from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -14,6 +16,7 @@ import trio
 
 from brokerdemo.cluster.background import Background
 from brokerdemo.cluster.prober.producer import CHECK_WITHIN_MS, WATCHING_PER_S, Crash
+from brokerdemo.cluster.prober.readers import ReadersReply
 from brokerdemo.cluster.processes.broker_processes import LocalBroker, LocalBrokers
 from brokerdemo.cluster.processes.child import Child, Process, read_lines
 from brokerdemo.cluster.processes.host import log_tail
@@ -47,10 +50,11 @@ class ProberProcess(Process):
         self._brokers = brokers
         self._log_file = log_file
         self._socket: socket.socket | None = None
+        self._has_readers = False
         self._checks = 0
         self._asked = 0
-        self._answers: dict[int, list[list[Ack]] | None] = {}
-        """The prober's replies to `acks` and `probe` requests, by request number; None while a reply is pending."""
+        self._answers: dict[int, Any] = {}
+        """The prober's replies to `acks`, `probe` and `readers`, by request number; None while a reply is pending."""
         self._answered = trio.lowlevel.ParkingLot()
 
     @property
@@ -58,7 +62,8 @@ class ProberProcess(Process):
         """The prober's write rate during a fault; 0 if the prober is not running."""
         if not self.alive:
             return 0
-        return max(self.rate_per_s, WATCHING_PER_S) if self.reached_per_s is None else self.reached_per_s
+        wanted_per_s = self.rate_per_s if self._has_readers else max(self.rate_per_s, WATCHING_PER_S)
+        return wanted_per_s if self.reached_per_s is None else self.reached_per_s
 
     async def start(self, topic: str, partitions: int, rate_per_s: float, nursery: Background) -> None:
         """Start the prober, replacing a running one. Raise ClusterError if the cluster is stopping or cannot fork."""
@@ -71,7 +76,7 @@ class ProberProcess(Process):
         addresses = [b.start_settings.advertised()[PLAINTEXT] for b in self._brokers.by_id.values()]
         options = {"topic": self.topic, "partitions": self.partitions, "brokers": addresses}
         options["rate_per_s"] = self.rate_per_s
-        self.reached_per_s = None
+        self.reached_per_s, self._has_readers = None, False
         child, channel = await self._brokers.forks.fork_with_socket("prober", "prober", options, self._log_file)
         self.child, self._socket = child, channel
         self._brokers.log.emit({"event": "process_started", "process": "prober", "pid": child.pid})
@@ -138,13 +143,20 @@ class ProberProcess(Process):
 
     async def acks(self, since_ns: int) -> list[list[Ack]]:
         """Return each partition's batches acknowledged since `since_ns`; empty if there is no reply within a second."""
-        return await self._call({"do": "acks", "since_ns": since_ns}, ACKS_WITHIN_S) or []
+        reply = await self._call({"do": "acks", "since_ns": since_ns}, ACKS_WITHIN_S)
+        return reply["acks"] if reply else []
 
     async def probe(self) -> bool:
         """Have the prober write to every partition and report any stall. Return False if it has not done so."""
         return await self._call({"do": "probe"}, PROBE_WITHIN_S) is not None
 
-    async def _call(self, request: dict[str, Any], within_s: float) -> list[list[Ack]] | None:
+    async def readers(self, action: str, arguments: Mapping[str, Any]) -> ReadersReply:
+        """Pass a request on to `Prober.readers`."""
+        self._has_readers = action != "stop"
+        reply = await self._call({"do": "readers", "action": action, "arguments": arguments}, math.inf)
+        return reply["readers"] if reply else {"problem": "the prober is not running"}
+
+    async def _call(self, request: dict[str, Any], within_s: float) -> Any:
         self._asked += 1
         number = self._asked
         self._answers[number] = None
@@ -154,8 +166,8 @@ class ProberProcess(Process):
                 while self._answers[number] is None and self.alive:
                     await self._answered.park()
         finally:
-            acks = self._answers.pop(number)
-        return acks
+            reply = self._answers.pop(number)
+        return reply
 
     def _ask(self, request: dict[str, Any]) -> None:
         if self._socket is not None and self.alive:
@@ -167,6 +179,7 @@ class ProberProcess(Process):
     async def _run(self, child: Child, stream: trio.SocketStream, nursery: Background) -> None:
         await read_lines(stream, self._handle_line)
         await child.wait_ended()
+        self._answered.unpark_all()
         exited = child.exit_event("prober")
         if not child.expected_end:
             exited["reason"] = log_tail(self._log_file)
@@ -183,5 +196,5 @@ class ProberProcess(Process):
         if "event" in message:
             self._brokers.log.append(message)
         elif message["number"] in self._answers:
-            self._answers[message["number"]] = message["acks"]
+            self._answers[message["number"]] = message
             self._answered.unpark_all()

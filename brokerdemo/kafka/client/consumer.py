@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from enum import Enum, auto
 from typing import NamedTuple
 
-from brokerdemo.common.durations import NEVER_NS, NS_PER_MS, NS_PER_S
+from brokerdemo.common.durations import NEVER_NS, NS_PER_S
 from brokerdemo.kafka import record_batch
 from brokerdemo.kafka.api.fetch import (
     READ_COMMITTED,
@@ -32,15 +32,13 @@ from brokerdemo.kafka.api.list_offsets import (
     ListOffsetsTopic,
 )
 from brokerdemo.kafka.api.metadata import MetadataResponse, MetadataResponseTopic
-from brokerdemo.kafka.client.partitions import METADATA_MAX_AGE_S, AskMetadata, Leader, leaders_of, topic_in
+from brokerdemo.kafka.client.partitions import AskMetadata, Leader, leaders_of, topic_in
+from brokerdemo.kafka.client.timings import QUICK, Timings
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.record_batch import NO_LEADER_EPOCH, BatchHeader, Buffer, Record
 from brokerdemo.kafka.schema import NO_UUID
 
-RETRY_NS = 50 * NS_PER_MS
 FETCH_WAIT_MS = 500
-# A broker that takes longer is presumed to hang, and its partitions may have new leaders.
-SUSPECT_AFTER_NS = (FETCH_WAIT_MS + 250) * NS_PER_MS
 FETCH_BYTES_MAX = 16 << 20
 PARTITION_BYTES_MAX = 1 << 20
 
@@ -144,6 +142,7 @@ class Consumer:
         to_end: Stop at the end offsets that the partitions have when reading starts.
         whole: `begins` covers all partitions, so also read those that are added, and all of a recreated topic.
         topic_id: The id of the topic that the positions refer to, if known.
+        timings: When to retry, and when to refresh the metadata.
     """
 
     def __init__(
@@ -154,8 +153,12 @@ class Consumer:
         to_end: bool = False,
         whole: bool = False,
         topic_id: bytes = NO_UUID,
+        timings: Timings = QUICK,
     ) -> None:
         self.topic = topic
+        self._backoff_ns = round(timings.retry_s * NS_PER_S)
+        self._hang_ns = round(timings.hang_s * NS_PER_S)
+        self._metadata_age_ns = round(timings.metadata_age_s * NS_PER_S)
         self._topic_ids = [topic_id]  # the ids of the successive topics with this name
         self._to_end = to_end
         self._whole = whole
@@ -205,7 +208,7 @@ class Consumer:
     def metadata(self, response: MetadataResponse | None, now_ns: int) -> None:
         """Update the leaders from a Metadata response. Pass None if the request failed."""
         self._asking_metadata = False
-        self._metadata_ns = now_ns + RETRY_NS
+        self._metadata_ns = now_ns + self._backoff_ns
         if response is None:
             return
         topic = topic_in(response, self.topic)
@@ -324,7 +327,7 @@ class Consumer:
     def _answered(self, broker: int, errors: set[int] | None, now_ns: int) -> None:
         self._asked_ns.pop(broker, None)
         if errors is None or errors - {ErrorCode.NONE, ErrorCode.OFFSET_OUT_OF_RANGE}:
-            self._retry_ns[broker] = now_ns + RETRY_NS
+            self._retry_ns[broker] = now_ns + self._backoff_ns
             self._stale = True
 
     def _raise_if_lasting(self, code: int) -> None:
@@ -371,8 +374,8 @@ class Consumer:
     def _suspect_ns(self) -> int:
         """Return the time at which the metadata should be refreshed, because it is old or a request is overdue."""
         leaders = {partition.leader.broker for partition in self._partitions.values() if partition.leader is not None}
-        overdue_ns = [self._asked_ns[broker] + SUSPECT_AFTER_NS for broker in leaders & self._asked_ns.keys()]
-        return min([self._metadata_ns + METADATA_MAX_AGE_S * NS_PER_S, *overdue_ns])
+        overdue_ns = [self._asked_ns[broker] + self._hang_ns for broker in leaders & self._asked_ns.keys()]
+        return min([self._metadata_ns + self._metadata_age_ns, *overdue_ns])
 
     def _ask(self, broker: int, partitions: list[_Partition]) -> AskOffsets:
         asked = [ListOffsetsPartition(partition_index=p.number, timestamp=p.asks[0]) for p in partitions]

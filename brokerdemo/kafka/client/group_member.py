@@ -1,13 +1,13 @@
 """A consumer group member: shares a topic's partitions with the other members, and commits its offsets.
 
-It uses the classic protocol and the `range` assignor. After any failure, from a coordinator change to an expired
-session, it rejoins and continues from the committed offsets, or from its own positions if those are further. Delivery
-is at least once: only a partition that moves to another member can repeat records.
+It uses the classic protocol and the `range` assignor. It keeps reading while it looks for a new coordinator, for up to
+a session timeout. After a rebalance or an expired session, it rejoins and continues from the committed offsets, or from
+its own positions if those are further. Delivery is at least once: only a partition that moves can repeat records.
 
 Kafka counterpart: ConsumerCoordinator, RangeAssignor.
 """
 
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import suppress
 from itertools import pairwise
 from typing import Any
@@ -45,20 +45,15 @@ from brokerdemo.kafka.api.group_offsets import (
     OffsetFetchRequestTopic,
 )
 from brokerdemo.kafka.api.metadata import MetadataResponseTopic
-from brokerdemo.kafka.client.connection import HANGS_AFTER_S, Connection, ConnectionEnded, Connections
+from brokerdemo.kafka.client.connection import Connection, ConnectionEnded, Connections
 from brokerdemo.kafka.client.consumer import Begin, Consumer, Place, Position, Reset
 from brokerdemo.kafka.client.event_loops import Deliver, fetch_all
-from brokerdemo.kafka.client.partitions import METADATA_MAX_AGE_S, topic_in
+from brokerdemo.kafka.client.partitions import topic_in
+from brokerdemo.kafka.client.timings import QUICK, Timings
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
+from brokerdemo.kafka.record_batch import Record
 
-SESSION_TIMEOUT_MS = 10_000
-REBALANCE_TIMEOUT_MS = 60_000
-# The interval between heartbeats and commits, and so the longest delay in noticing a rebalance.
-INTERVAL_S = 0.5
-# After this long without a response, the session may have expired or the coordinator may have moved.
-ANSWER_WITHIN_S = SESSION_TIMEOUT_MS / 1000
-JOIN_WITHIN_S = REBALANCE_TIMEOUT_MS / 1000 + ANSWER_WITHIN_S
-RETRY_S = 0.05
+SESSION_TIMEOUT_MS = round(QUICK.session_s * 1000)
 LEAVE_S = 4.0  # for the last commit and LeaveGroup, which may have to wait for a new coordinator
 RANGE = "range"
 
@@ -68,9 +63,19 @@ type Positions = dict[tuple[bytes, int], Position]  # by topic id and partition
 class GroupMember:
     """Consumes `topic` as a member of `group`. `begin` applies to partitions without a committed offset."""
 
-    def __init__(self, group: str, topic: str, begin: Begin, connections: Connections, nursery: trio.Nursery) -> None:
+    def __init__(
+        self,
+        group: str,
+        topic: str,
+        begin: Begin,
+        connections: Connections,
+        nursery: trio.Nursery,
+        timings: Timings = QUICK,
+    ) -> None:
         self.consumer: Consumer | None = None
         """The consumer of the assigned partitions, or None while the member is joining."""
+        self.partitions: list[int] = []
+        """The partitions that `consumer` reads."""
         self.coordinator_id: int | None = None
         """The broker that coordinates the group, or None until a lookup has found one."""
         self.heartbeat_s = trio.current_time()
@@ -78,6 +83,11 @@ class GroupMember:
         self._group = group
         self._topic = topic
         self._begin = begin
+        self._timings = timings
+        self._join_within_s = timings.rebalance_s + timings.session_s
+        self._to_end = False
+        self._fetching = trio.CancelScope()
+        self._next_commit_s = 0.0
         self._connections = connections
         self._to_coordinator = connections.another(nursery)  # a heartbeat does not wait behind a fetch
         self._member_id = ""
@@ -93,7 +103,9 @@ class GroupMember:
     def _positions(self) -> Positions:
         if self.consumer is None:
             return self._last_positions
-        return {(self.consumer.topic_id, number): position for number, position in self.consumer.positions.items()}
+        topic_id = self.consumer.topic_id
+        earlier = {key: position for key, position in self._last_positions.items() if key[0] == topic_id}
+        return earlier | {(topic_id, number): position for number, position in self.consumer.positions.items()}
 
     @property
     def uncommitted(self) -> Positions:
@@ -105,40 +117,65 @@ class GroupMember:
         self.consumer, self._last_positions = None, {}
 
     async def run(
-        self, deliver: Deliver, on_reset: Callable[[Reset], None] = lambda _reset: None, *, to_end: bool
+        self,
+        deliver: Deliver,
+        on_reset: Callable[[Reset], None] = lambda _reset: None,
+        *,
+        to_end: bool,
+        leaves: bool = True,
     ) -> None:
         """Deliver records from the assigned partitions until cancelled or, with `to_end`, done. Then leave the group.
 
-        Raise `KafkaError` for an error that is not retriable.
+        With `leaves=False` it ends as a crash does, without a last commit. Raise `KafkaError` for an error that is not
+        retriable.
         """
-
-        async def read(coordinator: Connection) -> None:
-            consumer = await self._enter_generation(coordinator, to_end=to_end)
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._send_heartbeats, coordinator, consumer, nursery.cancel_scope)
-                nursery.start_soon(self._watch_partition_counts, nursery.cancel_scope)
-                await fetch_all(consumer, self._connections, deliver, on_reset)
-                nursery.cancel_scope.cancel()
-            if not consumer.complete:
-                await self._commit(coordinator)
-                raise _RetryError
-
+        self._to_end = to_end
         try:
-            await self._with_coordinator(read)
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._with_coordinator, self._take_part)
+                await self._fetch(deliver, on_reset)
+                nursery.cancel_scope.cancel()
         finally:
-            if self._member_id:
+            self._stop_reading()
+            if self._member_id and leaves:
                 with trio.CancelScope(shield=True, deadline=trio.current_time() + LEAVE_S):
                     await self._with_coordinator(self._leave)
+
+    async def _fetch(self, deliver: Deliver, on_reset: Callable[[Reset], None]) -> None:
+        """Run one `consumer` after the other, until one is complete."""
+
+        def deliver_if_current(broker: int, records: Iterator[tuple[int, Record]]) -> None:
+            if not self._fetching.cancel_called:  # a response can arrive just before the cancellation takes effect
+                deliver(broker, records)
+
+        while True:
+            with trio.CancelScope() as self._fetching:
+                if self.consumer is None:
+                    await trio.sleep_forever()
+                await fetch_all(self.consumer, self._connections, deliver_if_current, on_reset)
+                if not self._fetching.cancel_called:
+                    return
+
+    def _stop_reading(self) -> None:
+        self._last_positions, self.consumer, self.partitions = self._positions, None, []
+        self._fetching.cancel()
+
+    def _read(self, topic_id: bytes, partitions: list[int]) -> None:
+        """Read these partitions from now on."""
+        self._stop_reading()
+        begins = {number: self._begin_of(topic_id, number) for number in partitions}
+        self.consumer = Consumer(self._topic, begins, to_end=self._to_end, topic_id=topic_id, timings=self._timings)
+        self.partitions = partitions
 
     def _check(self, code: int) -> None:
         error = ErrorCode(code)  # type: ignore[call-arg]
         if error in (ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.FENCED_INSTANCE_ID):
             self._member_id = ""
             raise _RebalanceError
-        if error in (ErrorCode.REBALANCE_IN_PROGRESS, ErrorCode.ILLEGAL_GENERATION):
+        if error in (ErrorCode.REBALANCE_IN_PROGRESS, ErrorCode.ILLEGAL_GENERATION, ErrorCode.FENCED_MEMBER_EPOCH):
             raise _RebalanceError
         if error is not ErrorCode.NONE:
-            raise _RetryError if error.retriable else KafkaError(error)
+            raise _RetryError if error.retriable or error is ErrorCode.STALE_MEMBER_EPOCH else KafkaError(error)
 
     # --- following the coordinator
 
@@ -156,13 +193,14 @@ class GroupMember:
                         await work(coordinator)
                         is_done = True
                     finally:
-                        self._last_positions, self.consumer = self._positions, None
                         if coordinator.is_busy:  # an abandoned JoinGroup would block all later requests
                             await coordinator.close()
                 nursery.cancel_scope.cancel()
             if is_done:
                 return
-            await trio.sleep(RETRY_S)
+            if trio.current_time() > self.heartbeat_s + self._timings.session_s:
+                self._stop_reading()  # another member may have these partitions by now
+            await trio.sleep(self._timings.retry_s)
 
     async def _find_coordinator(self) -> int:
         request = FindCoordinatorRequest(key=self._group, coordinator_keys=[self._group])
@@ -176,28 +214,50 @@ class GroupMember:
     async def _watch_coordinator(self, broker: int, scope: trio.CancelScope) -> None:
         """Cancel `scope` when a silent coordinator has been replaced. A JoinGroup would wait a minute for it."""
         while True:
-            await trio.sleep(INTERVAL_S)
+            await trio.sleep(self._timings.heartbeat_s)
+            is_silent = trio.current_time() > self.heartbeat_s + self._timings.heartbeat_s + self._timings.hang_s
             with suppress(ConnectionEnded, _RetryError):
-                if trio.current_time() > self.heartbeat_s + HANGS_AFTER_S and await self._find_coordinator() != broker:
+                if is_silent and await self._find_coordinator() != broker:
                     scope.cancel()
 
     # --- joining
 
-    async def _enter_generation(self, coordinator: Connection, *, to_end: bool) -> Consumer:
-        """Join the group, and return a consumer for the assigned partitions."""
+    async def _take_part(self, coordinator: Connection) -> None:
+        """Join the group unless this member has its partitions, and stay in it. Raise `_RetryError` to join again."""
+        with suppress(_RebalanceError):
+            if self.consumer is None:
+                await self._enter_generation(coordinator)
+                self.heartbeat_s = trio.current_time()
+                self._next_commit_s = self.heartbeat_s + self._timings.commit_s
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._watch_partition_counts)
+                failure = await self._send_heartbeats(coordinator)
+                nursery.cancel_scope.cancel()
+            if failure:
+                raise failure
+        self._stop_reading()
+        await self._commit(coordinator)
+        raise _RetryError
+
+    async def _enter_generation(self, coordinator: Connection) -> None:
+        """Join the group, and begin to read the assigned partitions."""
         joined = await self._join(coordinator)
-        partitions = await self._sync(coordinator, joined)
+        await self._take_over(coordinator, await self._sync(coordinator, joined))
+        # Until here, the old generation keeps the old positions from being committed for another member's partitions.
+        self._generation = joined.generation_id
+
+    async def _take_over(self, coordinator: Connection, partitions: list[int]) -> None:
+        """Read the committed offsets of these partitions, and then these partitions and no others."""
         topic = topic_in(await self._connections.metadata(self._topic), self._topic)
         if partitions and not topic.partitions:
             raise _RetryError
         if topic.partitions:
             self._first_seen = self._first_seen or topic
-        self._adopt(await self._fetch_offsets(coordinator, topic.topic_id, partitions))
-        begins = {number: self._begin_of(topic.topic_id, number) for number in partitions}
-        # Until here, the old generation keeps the old positions from being committed for another member's partitions.
-        self._generation, self.heartbeat_s = joined.generation_id, trio.current_time()
-        self.consumer = Consumer(self._topic, begins, to_end=to_end, topic_id=topic.topic_id)
-        return self.consumer
+        stored = await self._fetch_offsets(coordinator, topic.topic_id, partitions)
+        self._stop_reading()
+        self._adopt(stored)
+        self._last_positions = {key: it for key, it in self._last_positions.items() if key[1] in partitions}
+        self._read(topic.topic_id, partitions)
 
     def _adopt(self, stored: Positions) -> None:
         """Accept the group's offsets, and forget our own position wherever somebody else has changed them.
@@ -220,27 +280,27 @@ class GroupMember:
         existed = first is not None and first.topic_id == topic_id and partition < len(first.partitions)
         return self._begin if existed else Begin(Place.START)  # even with `--from end`, all of its records are new
 
-    async def _watch_partition_counts(self, reading: trio.CancelScope) -> None:
+    async def _watch_partition_counts(self) -> None:
         """As the group leader, stop the reading when partitions were added. Rejoining then starts a rebalance."""
         while self._partition_counts:
-            await trio.sleep(METADATA_MAX_AGE_S)
+            await trio.sleep(self._timings.metadata_age_s)
             with suppress(ConnectionEnded):
                 for topic, count in self._partition_counts.items():
                     if len(topic_in(await self._connections.metadata(topic), topic).partitions) > count:
-                        reading.cancel()
+                        self._stop_reading()
 
     async def _join(self, coordinator: Connection) -> JoinGroupResponse:
         subscription = encode_subscription([self._topic])
         while True:
             request = JoinGroupRequest(
                 group_id=self._group,
-                session_timeout_ms=SESSION_TIMEOUT_MS,
-                rebalance_timeout_ms=REBALANCE_TIMEOUT_MS,
+                session_timeout_ms=round(self._timings.session_s * 1000),
+                rebalance_timeout_ms=round(self._timings.rebalance_s * 1000),
                 member_id=self._member_id,
                 protocol_type="consumer",
                 protocols=[JoinGroupRequestProtocol(name=RANGE, metadata=subscription)],
             )
-            response = await coordinator.request(JOIN_GROUP, request, timeout_s=JOIN_WITHIN_S)
+            response = await coordinator.request(JOIN_GROUP, request, timeout_s=self._join_within_s)
             self._member_id = response.member_id or self._member_id
             if response.error_code != ErrorCode.MEMBER_ID_REQUIRED:
                 self._check(response.error_code)
@@ -258,7 +318,7 @@ class GroupMember:
             protocol_name=RANGE,
             assignments=assignments,
         )
-        response = await coordinator.request(SYNC_GROUP, request, timeout_s=JOIN_WITHIN_S)
+        response = await coordinator.request(SYNC_GROUP, request, timeout_s=self._join_within_s)
         self._check(response.error_code)
         return [number for topic, number in assigned_partitions(response.assignment) if topic == self._topic]
 
@@ -284,7 +344,7 @@ class GroupMember:
         topics = [OffsetFetchRequestTopic(name=self._topic, partition_indexes=partitions)]
         groups = [OffsetFetchRequestGroup(group_id=self._group, topics=topics)]
         request = OffsetFetchRequest(group_id=self._group, topics=topics, groups=groups, require_stable=True)
-        response = await coordinator.request(OFFSET_FETCH, request, timeout_s=ANSWER_WITHIN_S)
+        response = await coordinator.request(OFFSET_FETCH, request, timeout_s=self._timings.session_s)
         offsets: Any = response.groups[0] if response.groups else response
         self._check(offsets.error_code)
         committed: Positions = {}
@@ -298,16 +358,29 @@ class GroupMember:
 
     # --- heartbeats and commits
 
-    async def _send_heartbeats(self, coordinator: Connection, consumer: Consumer, reading: trio.CancelScope) -> None:
-        """Send heartbeats and commits until the member has to rejoin, and then stop the reading."""
-        beat = HeartbeatRequest(group_id=self._group, generation_id=self._generation, member_id=self._member_id)
-        with suppress(ConnectionEnded, _RetryError):
-            while not consumer.began_again:  # a recreated topic may have other partitions
-                await trio.sleep(INTERVAL_S)
-                await self._commit(coordinator)
-                self._check((await coordinator.request(HEARTBEAT, beat, timeout_s=ANSWER_WITHIN_S)).error_code)
-                self.heartbeat_s = trio.current_time()
-        reading.cancel()
+    async def _send_heartbeats(self, coordinator: Connection) -> Exception | None:
+        """Send heartbeats and commits until the member has to rejoin, or one fails. Return the error, if any."""
+        next_heartbeat_s = trio.current_time()
+        try:
+            # A recreated topic may have other partitions.
+            while self.consumer is not None and not self.consumer.began_again:
+                if trio.current_time() >= next_heartbeat_s:
+                    interval_s = await self._send_heartbeat(coordinator)
+                    self.heartbeat_s = trio.current_time()
+                    next_heartbeat_s = self.heartbeat_s + interval_s
+                if trio.current_time() >= self._next_commit_s:
+                    self._next_commit_s = trio.current_time() + self._timings.commit_s
+                    await self._commit(coordinator)
+                await trio.sleep_until(min(next_heartbeat_s, self._next_commit_s))
+        except (ConnectionEnded, _RetryError) as error:
+            return error  # the caller's nursery would wrap it in a group
+        return None
+
+    async def _send_heartbeat(self, coordinator: Connection) -> float:
+        """Send one heartbeat, and return the time until the next."""
+        request = HeartbeatRequest(group_id=self._group, generation_id=self._generation, member_id=self._member_id)
+        self._check((await coordinator.request(HEARTBEAT, request, timeout_s=self._timings.session_s)).error_code)
+        return self._timings.heartbeat_s
 
     async def _commit(self, coordinator: Connection) -> None:
         positions = self._sent = self.uncommitted
@@ -327,7 +400,7 @@ class GroupMember:
                 member_id=self._member_id,
                 topics=[OffsetCommitRequestTopic(name=self._topic, partitions=changed)],
             )
-            for topic in (await coordinator.request(OFFSET_COMMIT, request, timeout_s=ANSWER_WITHIN_S)).topics:
+            for topic in (await coordinator.request(OFFSET_COMMIT, request, timeout_s=self._timings.session_s)).topics:
                 for partition in topic.partitions:
                     self._check(partition.error_code)
         self._committed |= positions
@@ -335,10 +408,13 @@ class GroupMember:
     async def _leave(self, coordinator: Connection) -> None:
         with suppress(_RebalanceError):  # the next generation reads these records again
             await self._commit(coordinator)
+        with suppress(_RebalanceError):
+            self._check(await self._send_leave(coordinator))
+
+    async def _send_leave(self, coordinator: Connection) -> int:
         members = [MemberIdentity(member_id=self._member_id)]
         request = LeaveGroupRequest(group_id=self._group, member_id=self._member_id, members=members)
-        with suppress(_RebalanceError):
-            self._check((await coordinator.request(LEAVE_GROUP, request)).error_code)
+        return (await coordinator.request(LEAVE_GROUP, request)).error_code
 
 
 class _RetryError(Exception):

@@ -43,6 +43,7 @@ from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.observe.metrics import MOMENTS, of_moments
 from brokerdemo.testing.harness.clients import filler
 from brokerdemo.testing.harness.clients.watch import Watch
+from brokerdemo.testing.harness.control.readers import CaughtUp, Readers, caught_up
 from brokerdemo.testing.harness.control.selected_request import RequestFault, SelectedRequest
 from brokerdemo.testing.harness.observation.checker import problems_of, shown
 from brokerdemo.testing.harness.observation.observer import LONGER, LONGEST, WITHIN, ClusterObserver
@@ -105,6 +106,8 @@ class Cluster(ClusterObserver):
         """The seeded random generator that chooses `"random"` targets. Use it to make your own choices reproducible."""
         self.config = Config(self)
         """Reads and changes dynamic settings."""
+        self.readers = Readers(self)
+        """The consumer group that reads the load, in a scenario that has `readers`."""
         self._journal: Journal | None = None
         """If set, notes the topics that this object creates and the settings that it changes."""
         self._on_offsets_topic_sized: Callable[[], Awaitable[None]] | None = None
@@ -524,6 +527,21 @@ class Cluster(ClusterObserver):
             NotRecovered: If the timeout expires.
         """
         return await self._reach(fault, "replicated_ms", View.not_in_sync, within)
+
+    async def caught_up(self, fault: Fault | None = None, *, group: str, within: str = LONGEST) -> CaughtUp:
+        """Wait until clients can write again, and the lag of one of your consumer groups is back to normal.
+
+        Args:
+            fault: The result of `kill`, `pause` or another such method. By default, the latest fault or restart.
+            group: The id of a group that was reading before the fault.
+            within: The timeout for each of the two.
+
+        Raises:
+            NotInTime: If the group is still behind. `NotRecovered` is raised as for `writable`.
+            ClusterError: If the brokers have not measured the group, or the cluster is external.
+        """
+        await (self.writable(fault, within=within) if fault else self._until(View.not_writable, within, "writes"))
+        return await caught_up(self, fault.id if fault else "last", group, within)
 
     async def _reach(self, fault: Fault, metric: str, unmet: Callable[[View], list[str]], within: str) -> Recovery:
         """Wait until the fault's report has a value for `metric`, which is `writable_ms` or `replicated_ms`.
