@@ -1,4 +1,4 @@
-"""Run the recipes of scenarios.md and save their pictures: `make pictures`. Needs an idle machine."""
+"""Run the recipes of scenarios.md and groups.md, and save their pictures: `make pictures`. Needs an idle machine."""
 
 import os
 import re
@@ -17,6 +17,7 @@ COMMANDS = {
     "gate": "kill_master --against ../main --threshold writable_ms:ratio<1.3",
     "soak": "soak --for 1m --seed 7",
     "rule": "evenness.py --against ../main --threshold most_led:ratio<1.1",
+    "protocols": "kill_consumer --vary group-protocol=classic,consumer --repeat 3",
 }
 
 

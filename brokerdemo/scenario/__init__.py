@@ -9,7 +9,7 @@ not import trio.
 lazy from brokerdemo.common.errors import ClusterError, Code
 lazy from brokerdemo.scenario.declare import Scenario, scenario
 lazy from brokerdemo.testing.harness.control.cluster import Cluster
-lazy from brokerdemo.testing.harness.control.readers import CaughtUp
+lazy from brokerdemo.testing.harness.control.readers import CaughtUp, Readers
 lazy from brokerdemo.testing.harness.control.selected_request import NotStruck, RequestFault
 lazy from brokerdemo.testing.harness.fixtures.synchronous_cluster import Brokers
 lazy from brokerdemo.testing.harness.observation.view import ConfigChange, Fault, Recovery, View
@@ -28,6 +28,7 @@ __all__ = [
     "NotInTime",
     "NotRecovered",
     "NotStruck",
+    "Readers",
     "Recovery",
     "RequestFault",
     "Scenario",

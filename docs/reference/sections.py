@@ -27,8 +27,8 @@ INTERNAL = {
     "Cluster": "awaited unique_topics watches",
     "ClusterError": "from_json to_json",
     "Scenario": (
-        "arguments cluster_prefix cluster_text has_default_timeout kind_of replaced_externally spec topic_flags"
-        " up_fields with_behaviour"
+        "arguments cluster_prefix cluster_text declared_protocol declared_readers has_default_timeout kind_of"
+        " replaced_externally spec topic_flags up_fields with_behaviour"
     ),
     "Seen": "is_known",
     "SelectedRequest": "blocking client group nth owner request times topic",

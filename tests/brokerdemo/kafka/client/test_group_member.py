@@ -45,7 +45,8 @@ class Broker:
         self.successor = successor
         self.coordinator = 1
         self.joined = 0
-        self.joined_again = trio.Event()
+        self.heartbeats = 0
+        self.has_tried_again = trio.Event()
 
     def another(self, nursery: trio.Nursery) -> Broker:
         return self
@@ -65,17 +66,20 @@ class Broker:
     async def request(self, api: Any, body: Any, timeout_s: float = inf) -> Any:
         if api is HEARTBEAT:
             self.coordinator = self.successor
+            self.heartbeats += 1
+            if self.heartbeats == 2:
+                self.has_tried_again.set()
             await trio.sleep(timeout_s)
             raise ConnectionEnded
         if api is JOIN_GROUP:
             self.joined += 1
-            if self.joined == 2:
-                self.joined_again.set()
         return ANSWERS[api]
 
 
-@pytest.mark.parametrize(("successor", "within_s"), [(1, 60), (2, 3)])
-async def test_a_member_joins_again_when_its_coordinator_hangs(successor, within_s, autojump_clock: MockClock) -> None:
+@pytest.mark.parametrize(("successor", "within_s", "joins"), [(1, 60, 2), (2, 3, 1)])
+async def test_a_member_joins_again_only_if_its_coordinator_hangs_for_a_whole_session(
+    successor, within_s, joins, autojump_clock: MockClock
+) -> None:
     broker = Broker(successor)
     async with trio.open_nursery() as nursery:
         member = GroupMember("g", "t", Begin(Place.START), cast("Connections", broker), nursery)
@@ -85,7 +89,8 @@ async def test_a_member_joins_again_when_its_coordinator_hangs(successor, within
 
         nursery.start_soon(run)
         with trio.fail_after(within_s):
-            await broker.joined_again.wait()
+            await broker.has_tried_again.wait()
+        assert broker.joined == joins
         nursery.cancel_scope.cancel()
 
 
