@@ -1,7 +1,5 @@
 """A member of a consumer group is killed, and another one takes its place."""
 
-import trio
-
 from brokerdemo.scenario import Cluster, scenario
 
 
@@ -19,11 +17,10 @@ async def kill_consumer(cluster: Cluster, is_replaced: bool = True) -> None:
     classic protocol, the new member begins a rebalance that waits for the dead one too, and all members stop reading.
     With `--vary group-protocol=consumer` the others read on, as they do with `--vary is_replaced=false`.
 
-    Watch for: the median of `delivery_ms`, and `read_again`, which counts what the dead member had not committed.
+    Watch for: the median of `delivery_ms`, and `peak_lag`. `read_again` is what the dead member had not committed.
     """
-    await trio.sleep(1)  # time to read something, and not a wait for an event
     await cluster.readers.kill()
     if is_replaced:
         await cluster.readers.add()
-    await trio.sleep(1)  # time for records to become due in the dead member's partitions
     await cluster.readers.caught_up()
+    await cluster.check()

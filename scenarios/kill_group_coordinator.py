@@ -25,3 +25,4 @@ async def kill_group_coordinator(cluster: Cluster) -> None:
     await cluster.restart(fault.target)
     await cluster.in_sync()
     await cluster.readers.caught_up()
+    await cluster.check()

@@ -21,3 +21,4 @@ async def restart_under_readers(cluster: Cluster) -> None:
     """
     await cluster.restart("all", rolling=True, within="3m")
     await cluster.readers.caught_up()
+    await cluster.check()

@@ -3,6 +3,7 @@
 Every metric gets a value or the reason why it has none. If the measurement itself fails or times out, so does the run.
 """
 
+import sys
 import time
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -47,6 +48,7 @@ class Measurement:
     ) -> None:
         self._run, self._scenario, self._cluster, self._since = run, scenario, cluster, since
         self._needs_share = is_soak or any(threshold.metric == "writable_share" for threshold in scenario.thresholds)
+        self._has_readers = bool(scenario.readers)
         self._groups = list(dict.fromkeys(threshold.group for threshold in scenario.thresholds if threshold.group))
         self._final_check: RecordsChecked | None = None
         self._since_ns = time.monotonic_ns()
@@ -70,8 +72,10 @@ class Measurement:
 
     async def finish(self) -> None:
         """Heal the cluster and record the metrics. This is shielded from cancellation."""
+        if sys.exception() is not None:  # after Ctrl-C, nobody wants to wait for a consumer's session timeout
+            self._has_readers, self._groups = False, []
         within_s = MEASURE_WITHIN_S + 3 * self._cluster._patience_ms / 1000
-        within_s += (2 * bool(self._scenario.readers) + len(self._groups)) * self._cluster._timeout_ms(LONGEST) / 1000
+        within_s += (2 * self._has_readers + len(self._groups)) * self._cluster._timeout_ms(LONGEST) / 1000
         with trio.CancelScope(shield=True, deadline=trio.current_time() + within_s) as scope:
             try:
                 await self._measure()
@@ -96,7 +100,7 @@ class Measurement:
         cluster._is_cleaning_up = True
         check = await self._heal()
         why_unread = ""
-        if self._scenario.readers:
+        if self._has_readers:
             why_unread, self.lags = await reading.note_deliveries(run, cluster)
         await self._note_recoveries()
         for load in cluster._stopped_loads:
@@ -161,7 +165,7 @@ class Measurement:
 
     async def _note_catching_up(self, faults: Mapping[str, FaultReport]) -> None:
         run, cluster = self._run, self._cluster
-        if self._scenario.readers:
+        if self._has_readers:
             others = [reading.Disturbance(t_ns, 0) for t_ns in cluster.readers._changes_ns]
             # On an external cluster, the restarts are among the faults.
             others += await self._restarts() if cluster._restarts and not cluster.external else []

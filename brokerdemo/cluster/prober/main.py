@@ -229,6 +229,9 @@ class Prober:
                 return {"group": self._readers.group}
             if self._readers is None:
                 return {"problem": "the prober has none, or has lost them in a restart"}
+            if action == "catch_up":  # a partition without a reader shows only if it has a record to read
+                self._producer.write_everywhere(time.monotonic_ns())
+                self._sending.recheck()
             return await self._readers.serve(action, arguments)
         except (KeyError, TypeError) as error:  # the control socket has not checked the arguments
             return {"problem": f"the request is invalid: {error!r}"}

@@ -198,7 +198,7 @@ class GroupMember:
                 nursery.cancel_scope.cancel()
             if is_done:
                 return
-            if trio.current_time() > self.heartbeat_s + self._timings.session_s:
+            if trio.current_time() >= self.heartbeat_s + self._timings.session_s:
                 self._stop_reading()  # another member may have these partitions by now
             await trio.sleep(self._timings.retry_s)
 

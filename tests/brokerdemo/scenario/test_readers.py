@@ -4,6 +4,8 @@ import csv
 import io
 import json
 import shutil
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -17,8 +19,7 @@ from brokerdemo.scenario.run import Run
 from brokerdemo.scenario.runner import Runner, RunOptions
 from brokerdemo.scenario.thresholds import Sample, ThresholdError, judge, parse_all, parse_flag
 from brokerdemo.scenario.variants import variants_of
-from tests.brokerdemo.cli.conftest import home  # noqa: F401 (fixtures)
-from tests.brokerdemo.scenario.test_real_experiments import command
+from tests.brokerdemo.cli.conftest import environ_of, home  # noqa: F401 (fixtures)
 
 
 async def story(cluster):
@@ -101,8 +102,9 @@ def test_a_record_that_is_never_read_fails_the_run():
 
 
 def results_of(home, directory, *words):  # noqa: F811
-    with command(home, directory, *words, "--json") as process:
-        result = json.load(process.stdout)
+    command = [sys.executable, "-P", "-m", "brokerdemo", "scenario", "run", *words, "--json"]
+    done = subprocess.run(command, cwd=directory, env=environ_of(home), stdout=subprocess.PIPE, check=False)
+    result = json.loads(done.stdout)
     return result.get("results", [result])
 
 

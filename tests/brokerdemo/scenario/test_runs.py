@@ -589,6 +589,9 @@ def test_built_in_scenarios_load_and_are_documented() -> None:
         "power_cut",
         "lose_broker",
         "replace_broker",
+        "kill_consumer",
+        "kill_group_coordinator",
+        "restart_under_readers",
         "soak",
     }
     for story in stories:

@@ -1,6 +1,5 @@
 """Controls a scenario's readers, and waits for a user's consumer group to catch up."""
 
-import time
 from dataclasses import dataclass
 from typing import Any
 
@@ -8,6 +7,7 @@ from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.external.requirements import GROUP_METRICS
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.samples import GroupReading
+from brokerdemo.kafka.client import real_time as time
 from brokerdemo.observe.fault_report import MemberReport
 from brokerdemo.testing.harness.observation.observer import LONGEST, ClusterObserver
 from brokerdemo.testing.harness.observation.waiting import NotInTime

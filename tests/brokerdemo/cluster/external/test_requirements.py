@@ -17,16 +17,19 @@ def test_the_shipped_scenarios_declare_what_they_need():
     errors = {}
     for name, path in SCENARIOS.items():
         (declared,) = load_file(path)
-        assert declared.needs, name
+        assert declared.needs or name == "kill_consumer", name  # that one stops no broker
         errors[name] = why_impossible(declared.needs, KILL_AND_RESTART)
     assert sorted(name for name, error in errors.items() if error is None) == [
         "bounce_before_expiry",
         "fast_double_failover",
+        "kill_consumer",
+        "kill_group_coordinator",
         "kill_leader_under_load",
         "kill_master",
         "kill_master_and_worker",
         "kill_two_brokers",
         "kill_worker",
+        "restart_under_readers",
         "rolling_restart",
         "soak",
     ]
