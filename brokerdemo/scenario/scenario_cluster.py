@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from itertools import islice
-from typing import Any, NamedTuple, cast
+from typing import Any, NamedTuple
 
 import trio
 
@@ -14,7 +14,6 @@ from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
 from brokerdemo.cluster.external import notices
-from brokerdemo.cluster.replies import RestartReply
 from brokerdemo.cluster.up_options import parse_load
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.event_types import RecordsChecked
@@ -79,8 +78,6 @@ class ScenarioCluster(Cluster):
         self._lost_before_deletion = 0
         """The records of stopped loads that were already missing when the scenario deleted their topic."""
         self._restarts: list[Restarted] = []
-        self._stops: list[str] = []
-        """The ids under which the supervisor reports on those restarts."""
         self._waited_for: set[tuple[str, str]] = set()
         """The id of a fault and the metric, for each call of `writable` or `replicated`."""
         self._disturbed_ns: int | None = None
@@ -104,10 +101,7 @@ class ScenarioCluster(Cluster):
         earlier_records.check(call, self._protected_topics)
         if call.verb in balance.DISTURBANCES and not self._is_cleaning_up:
             self._disturbed_ns = time.monotonic_ns()
-        reply = await super()._ask(call)
-        if call.verb == "restart" and (report := cast("RestartReply", reply).get("report")):
-            self._stops.append(report["stop"])
-        return reply
+        return await super()._ask(call)
 
     async def steady(self, *, within: str = LONGEST, leaders: bool = True) -> None:
         await super().steady(within=within, leaders=leaders)

@@ -194,6 +194,9 @@ async def mine(cluster):
     await cluster.until(reads, within="30s")
     fault = await cluster.pause("leader:demo/0")
     assert (await cluster.caught_up(fault, group="demo-group")).caught_up_ms > 500
+    await cluster.heal()
+    await cluster.restart(1)
+    await cluster.caught_up(group="demo-group")
 """
 
 

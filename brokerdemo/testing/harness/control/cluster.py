@@ -26,7 +26,7 @@ from brokerdemo.broker.settings.unsupported import classify
 from brokerdemo.cluster import targets
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.control_socket.client import AsyncControlClient
-from brokerdemo.cluster.external.requirements import FILES
+from brokerdemo.cluster.external.requirements import FILES, GROUP_METRICS
 from brokerdemo.cluster.replies import FaultsReply, HealReply
 from brokerdemo.cluster.up_options import parse_load
 from brokerdemo.common import event_types
@@ -117,6 +117,8 @@ class Cluster(ClusterObserver):
         self._absent_clients: dict[str, tuple[FaultReport, str]] = {}
         """Each fault that names a client which no broker has seen yet, with a sentence that says so."""
         self._configured_groups: set[str] = set()
+        self._stops: list[str] = []
+        """The id of the report of each `restart` that has stopped a broker."""
         self._on_refresh: Callable[[], Awaitable[None]] | None = None
         """If set, awaited at each `refresh` of a test, and so during most waits, which it may end with an error."""
 
@@ -362,6 +364,7 @@ class Cluster(ClusterObserver):
                 new_port=new_port,
             )
         )
+        self._stops += [reply["report"]["stop"]] if "report" in reply else []
         done = tuple(Restarted.of(raw, reply) for raw in reply.get("restarted", ()))
         for restart in done:
             for metric, ms in (("rejoin_ms", restart.registered_ms), ("in_sync_ms", restart.in_sync_ms)):
@@ -532,7 +535,7 @@ class Cluster(ClusterObserver):
         """Wait until clients can write again, and the lag of one of your consumer groups is back to normal.
 
         Args:
-            fault: The result of `kill`, `pause` or another such method. By default, the latest fault or restart.
+            fault: The result of `kill`, `pause` or another such method. By default, the latest `restart`.
             group: The id of a group that was reading before the fault.
             within: The timeout for each of the two.
 
@@ -540,8 +543,12 @@ class Cluster(ClusterObserver):
             NotInTime: If the group is still behind. `NotRecovered` is raised as for `writable`.
             ClusterError: If the brokers have not measured the group, or the cluster is external.
         """
-        await (self.writable(fault, within=within) if fault else self._until(View.not_writable, within, "writes"))
-        return await caught_up(self, fault.id if fault else "last", group, within)
+        self._require(GROUP_METRICS)
+        if fault is not None:
+            await self.writable(fault, within=within)
+        elif not self._stops:
+            raise ClusterError(Code.USAGE, "no running broker was restarted", "", "caught_up(fault, group=...)")
+        return await caught_up(self, fault.id if fault else self._stops[-1], group, within)
 
     async def _reach(self, fault: Fault, metric: str, unmet: Callable[[View], list[str]], within: str) -> Recovery:
         """Wait until the fault's report has a value for `metric`, which is `writable_ms` or `replicated_ms`.

@@ -4,7 +4,6 @@ from dataclasses import dataclass
 from typing import Any
 
 from brokerdemo.cluster.control_socket import verbs
-from brokerdemo.cluster.external.requirements import GROUP_METRICS
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.samples import GroupReading
 from brokerdemo.kafka.client import real_time as time
@@ -79,16 +78,15 @@ class CaughtUp:
 
 
 async def reading_of(cluster: ClusterObserver, member: str, group: str) -> GroupReading:
-    """Return a fresh measurement of a group after a fault or a stop, which is given by its id or as `last`.
+    """Return a fresh measurement of a group after the fault or the stop with the id `member`.
 
     Raise ClusterError if the brokers have not measured that group.
     """
-    cluster._require(GROUP_METRICS)
     incident = await cluster._ask(verbs.incident(fault=member))
     reports: dict[str, MemberReport] = {report["fault"]: report for report in incident["reports"]}
-    reports |= {report["stop"]: report for report in incident.get("stops", ()) if not report["is_sequel"]}
-    report = reports.get(member) or max(reports.values(), key=lambda report: report["t_ns"], default=None)
-    readings = report["users"].get("readers", {}) if report and "users" in report else {}
+    reports |= {report["stop"]: report for report in incident.get("stops", ())}
+    report = reports[member]
+    readings = report["users"].get("readers", {}) if "users" in report else {}
     if group not in readings:
         why = f"only {', '.join(map(repr, readings))} did" if readings else "no group did"
         what = f"the group {group!r} is not measured, because it was not seen reading your topics before the fault"
