@@ -8,6 +8,7 @@ from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.prober.readers import GROUP
 from brokerdemo.common.durations import NS_PER_MS
 from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.common.moments import STALL_NS
 from brokerdemo.kafka.client.admin import connected
 from brokerdemo.kafka.client.client_config import parse_bootstrap
 from brokerdemo.observe import metrics
@@ -27,6 +28,8 @@ class Disturbance(NamedTuple):
     began_ns: int
     writable_ms: metrics.Value
     fault: str = ""
+    is_repair: bool = False
+    """True for the start of a broker. A stall after it is not the fault's, and without one it has no value."""
 
 
 async def start(scenario: Scenario, cluster: ScenarioCluster) -> None:
@@ -67,6 +70,8 @@ async def note_catching_up(run: Run, cluster: ScenarioCluster, disturbances: Seq
     reply = await cluster.readers._ask("catch_up", within_ms=_patience_ms(cluster), faults=list(periods.values()))
     values = dict(zip(periods, reply.get("caught_up_ms", ()), strict=False))
     for it in disturbances:
+        if it.is_repair and values.get(it, 0) * NS_PER_MS <= STALL_NS:
+            continue
         if it in values or it not in periods:
             run.note("caught_up_ms", values.get(it, it.writable_ms), it.fault)
         else:

@@ -78,6 +78,8 @@ class ScenarioCluster(Cluster):
         self._lost_before_deletion = 0
         """The records of stopped loads that were already missing when the scenario deleted their topic."""
         self._restarts: list[Restarted] = []
+        self._restarts_ns: list[int] = []
+        """When each call of `restart` began."""
         self._waited_for: set[tuple[str, str]] = set()
         """The id of a fault and the metric, for each call of `writable` or `replicated`."""
         self._disturbed_ns: int | None = None
@@ -110,6 +112,7 @@ class ScenarioCluster(Cluster):
             self._disturbed_ns = None
 
     async def restart(self, target: int | str, **options: Any) -> tuple[Restarted, ...]:
+        self._restarts_ns.append(time.monotonic_ns())
         restarted = await super().restart(target, **options)
         self._restarts += restarted
         return restarted
