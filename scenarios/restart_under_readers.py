@@ -15,7 +15,8 @@ async def restart_under_readers(cluster: Cluster) -> None:
     """Three consumers read a load during a rolling restart, which moves every leader and the group's coordinator.
 
     This is `rolling_restart` as the consumers see it. A broker hands over its partitions before it stops, so they only
-    have to ask for the new leaders.
+    have to ask for the new leaders. A new coordinator loads the group from its log, so the members keep their
+    partitions, and a commit that has failed meanwhile is made up for by the next one.
 
     Watch for: `caught_up_ms` has one value for each restart, and no record is read twice.
     """
