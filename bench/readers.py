@@ -46,7 +46,7 @@ def consume(bootstrap: str, group: str) -> None:
     """Print the time, the partition and the offset of each record."""
 
     def note(partition: int | None, offset: int | None) -> None:
-        print(time.monotonic_ns(), partition, offset, flush=True)
+        os.write(1, f"{time.monotonic_ns()} {partition} {offset}\n".encode())  # at once: members share a file
 
     settings: dict[str, Any] = {"bootstrap_servers": bootstrap, "group_id": group, "client_id": group}
     settings |= {"isolation_level": "read_committed", "session_timeout_ms": SESSION_MS, "heartbeat_interval_ms": 1000}

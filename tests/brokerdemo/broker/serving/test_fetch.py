@@ -4,6 +4,7 @@ from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -17,6 +18,7 @@ from brokerdemo.broker.metadata.metadata_cache import LiveBroker, MetadataCache
 from brokerdemo.broker.replication.log_cleaner import Cleaner
 from brokerdemo.broker.replication.replica_manager import ReplicaManager
 from brokerdemo.broker.serving.connection import PendingResponse
+from brokerdemo.broker.serving.consumer_activity import ConsumerActivity
 from brokerdemo.broker.serving.request_handlers.fetch import fetch
 from brokerdemo.broker.serving.request_handlers.topics import _delete_from
 from brokerdemo.broker.settings.model import Settings
@@ -48,6 +50,7 @@ def apis(tmp_path: Path, nursery: trio.Nursery) -> Any:
     return SimpleNamespace(
         metadata=metadata,
         replica_manager=manager,
+        consumer_activity=ConsumerActivity(),
         live=LiveSettings({}, 1),
         may_serve=lambda: True,
         timers=Timers(),
@@ -196,7 +199,7 @@ async def test_a_topic_may_forbid_the_conversion_for_old_consumers(apis: Any, ve
     asked = FetchTopic(topic="t", partitions=[FetchPartition(partition=0, fetch_offset=0, partition_max_bytes=9999)])
     request = FetchRequest(max_wait_ms=0, min_bytes=1, topics=[asked])
     answers: list[FetchResponse] = []
-    pending = SimpleNamespace(answer=answers.append, frame=None)
+    pending = Mock(answer=answers.append, frame=None, arrived_ns=0)
     fetch(apis, Request(FETCH, version, 1, "consumer", request), cast("PendingResponse", pending))
     assert answers[0].responses[0].partitions[0].error_code == error
 
@@ -214,7 +217,7 @@ async def test_an_old_consumer_gets_no_bytes_of_a_batch_that_cannot_be_converted
     asked = FetchTopic(topic="t", partitions=[FetchPartition(partition=0, fetch_offset=1, partition_max_bytes=9999)])
     request = FetchRequest(max_wait_ms=0, min_bytes=1, topics=[asked])
     answers: list[FetchResponse] = []
-    pending = SimpleNamespace(answer=answers.append, frame=None)
+    pending = Mock(answer=answers.append, frame=None, arrived_ns=0)
     fetch(apis, Request(FETCH, 2, 1, "consumer", request), cast("PendingResponse", pending))
     (data,) = answers[0].responses[0].partitions
     assert (data.error_code, data.records) == (ErrorCode.CORRUPT_MESSAGE, b"")
@@ -232,7 +235,7 @@ async def test_an_old_consumer_gets_past_batches_without_records(apis: Any, segm
     partition = FetchPartition(partition=0, fetch_offset=0, partition_max_bytes=max_bytes)
     request = FetchRequest(max_wait_ms=0, min_bytes=1, topics=[FetchTopic(topic="t", partitions=[partition])])
     answers: list[FetchResponse] = []
-    pending = SimpleNamespace(answer=answers.append, frame=None)
+    pending = Mock(answer=answers.append, frame=None, arrived_ns=0)
     fetch(apis, Request(FETCH, 3, 1, "consumer", request), cast("PendingResponse", pending))
     (data,) = answers[0].responses[0].partitions
     assert data.records == from_batches(build([Record(b"new")], base_offset=2), 1, 2)

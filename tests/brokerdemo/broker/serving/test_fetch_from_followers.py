@@ -4,6 +4,7 @@ from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -14,6 +15,7 @@ from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.metadata.metadata_cache import LiveBroker, MetadataCache
 from brokerdemo.broker.replication.replica_manager import ReplicaManager
 from brokerdemo.broker.serving.connection import PendingResponse
+from brokerdemo.broker.serving.consumer_activity import ConsumerActivity
 from brokerdemo.broker.serving.request_handlers.fetch import fetch
 from brokerdemo.broker.settings.definitions import RACK_AWARE_SELECTOR, REPLICA_SELECTOR, SETTINGS
 from brokerdemo.broker.settings.model import CLUSTER
@@ -48,6 +50,7 @@ class Broker:
             live=live,
             metadata=self.metadata,
             replica_manager=self.manager,
+            consumer_activity=ConsumerActivity(),
             may_serve=lambda: True,
             timers=Timers(),
             leader_hint=lambda *_: (None, None),
@@ -74,8 +77,11 @@ class Broker:
         topics = [FetchTopic(topic="t", partitions=[asked])]
         request = FetchRequest(max_wait_ms=wait_ms, min_bytes=1, topics=topics, rack_id=rack)
         answers: list[Any] = []
-        pending = SimpleNamespace(
-            listener="PLAINTEXT", frame=None, answer=lambda response: answers.extend(response.responses[0].partitions)
+        pending = Mock(
+            listener="PLAINTEXT",
+            frame=None,
+            arrived_ns=0,
+            answer=lambda response: answers.extend(response.responses[0].partitions),
         )
         fetch(self.apis, Request(FETCH, 12, 1, "shop", request), cast("PendingResponse", pending))
         return answers
