@@ -294,7 +294,7 @@ def _summary(result: Result, metric: str, samples: Sequence[Sample], has_spread:
     kind, n = result.scenario.kind_of(metric), counts_of(samples).total()
     if kind == "ms" and has_spread:
         note = "   p(95) = max" if is_maximum(counts_of(samples), 95) else ""
-        return "".join(f"{_value(result, metric, name, samples):>10}" for name in _OF_TIMES) + f"{n:>5}{note}"
+        return "".join(f"{_value(result, metric, name, samples):>10}" for name in _OF_TIMES) + f" {n:>4}{note}"
     if n == 1:
         return f"{_worst_value(result, metric, samples):>10}"
     aggregations = ("rate",) if kind == "rate" else ("count", "med", "max")

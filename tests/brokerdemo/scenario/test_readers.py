@@ -171,6 +171,7 @@ def test_a_checkout_without_readers_is_no_baseline(tmp_path, home):  # noqa: F81
         for package in ("brokerdemo", "coordination", "scenarios"):
             shutil.copytree(PACKAGE.parent / package, tmp_path / checkout / package)
     words = ["kill_leader_under_load", "--against", "../main", "--repeat", "1", "--threshold", "delivery_ms:max<20s"]
+    words += ["--vary", "brokers=3", "--vary", "session-timeout=8s"]
     baseline, ours = results_of(home, tmp_path / "branch", *words)
     assert (baseline["metrics"]["delivery_ms"]["n"] > 1, ours["exit_code"]) == (True, 0)
     metrics = tmp_path / "main/brokerdemo/observe/metrics.py"
