@@ -151,20 +151,27 @@ def repair_log(directory: Path) -> None:
         path.unlink(missing_ok=True)
     start_offset = read_offset(files.start_path)
     _delete([segment for segment, later in _with_later(_segments(directory)) if _ends_by(start_offset, later)])
-    _truncate_at_damage(files)
-    _delete_outdated_summaries(directory)
+    # Compaction leaves gaps between segments, but only in records that it has synced.
+    trusted_offset = max(read_offset(files.recovery_point_path), read_offset(files.clean_path))
+    _truncate_at_damage(files, trusted_offset)
+    _delete_outdated_summaries(directory, trusted_offset)
     if stored_end_offset(directory) < start_offset:
         lost = _segments(directory)
         Segment(files.path, start_offset).create()
         _delete(lost)
 
 
-def _delete_outdated_summaries(directory: Path) -> None:
-    """Keep only the summaries that match their inactive segments. They tell a gap from a segment that is missing."""
+def _delete_outdated_summaries(directory: Path, trusted_offset: int) -> None:
+    """Keep only the summaries that are true of inactive segments. They tell a gap from records that are missing.
+
+    No power cut shortens a synced segment, so one that is shorter than its summary is damaged.
+    """
     summaries = {directory / name for name in log_files(directory) if name.endswith((".summary", ".gapindex"))}
-    for segment in _segments(directory)[:-1]:
-        summary = segment.indexes.stored_summary()
-        if summary is not None and summary.size_bytes == segment.size_bytes:
+    for segment, later in _with_later(_segments(directory)):
+        if not later or (summary := segment.indexes.stored_summary()) is None:
+            continue
+        is_damaged = _ends_by(trusted_offset, later) and segment.size_bytes < summary.size_bytes
+        if is_damaged or summary.size_bytes == segment.size_bytes:
             summaries.difference_update(map(Path, segment.indexes.paths))
     for path in sorted(summaries):
         path.unlink()
@@ -175,9 +182,7 @@ def _ends_by(offset: int, later: list[Segment]) -> bool:
     return bool(later) and later[0].base_offset <= offset
 
 
-def _truncate_at_damage(files: LogDirectory) -> None:
-    # Compaction leaves gaps between segments, but only in records that it has synced.
-    trusted_offset = max(read_offset(files.recovery_point_path), read_offset(files.clean_path))
+def _truncate_at_damage(files: LogDirectory, trusted_offset: int) -> None:
     for segment, later in _with_later(_segments(Path(files.path))):
         # The power cut may have undone the truncation of a segment at the start of the next one.
         end = _intact_end(segment, later[0].base_offset if later else segment.base_offset + RELATIVE_OFFSET_MAX + 1)

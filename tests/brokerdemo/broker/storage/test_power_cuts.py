@@ -11,6 +11,7 @@ import pytest
 from brokerdemo.broker.replication.log_cleaner import Cleaner
 from brokerdemo.broker.storage.partition_log import PartitionLog
 from brokerdemo.broker.storage.power_cuts import discard_unsynced, repair_log, stored_end_offset, sync_logs
+from brokerdemo.broker.storage.segment import DamagedLogError
 from brokerdemo.kafka.record_batch import Record, build
 from coordination.faults import disk as disk_faults
 from tests.brokerdemo.broker.storage.log_operations import Open, append, values
@@ -113,6 +114,20 @@ def test_the_gaps_of_compaction_are_no_damage(open_log: Open) -> None:
     os.unlink(log.files.clean_path)  # series 0.2 did not sync its name
     repair_log(Path(log.directory))
     assert values(open_log(compact=True)) == compacted
+
+
+def test_a_synced_segment_that_has_lost_its_end_is_damaged_and_has_no_gap_of_compaction(open_log: Open) -> None:
+    log = open_log(segment_bytes=150, compact=True)
+    for number in range(12):
+        log.append_as_leader(memoryview(build([Record(b"%d" % number, key=b"k%d" % min(number, 6))])), 0)
+    log.finish_flush(log.begin_flush())
+    for _ in Cleaner(log, log.log_end_offset, 0).run():
+        pass
+    log.close()
+    os.truncate(min(Path(log.directory).glob("*.log")), 0)
+    repair_log(Path(log.directory))
+    with pytest.raises(DamagedLogError):
+        values(open_log(compact=True))
 
 
 def test_a_log_is_durably_marked_as_compacted_before_the_first_record_is_removed(open_log: Open) -> None:
