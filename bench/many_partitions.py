@@ -3,7 +3,7 @@
     python -m bench.many_partitions                      # 6, 1,000 and 10,000 partitions: about three minutes
     python -m bench.many_partitions --partitions 1000 --runs 3 --json
     python -m bench.many_partitions --records            # with a record in every partition, so that each has files
-    python -m bench.many_partitions --kafka              # also Apache Kafka 4.3, with the most partitions
+    python -m bench.many_partitions --kafka              # also Apache Kafka 4.4, with the most partitions
 
 Each cluster has five brokers, the prober, and one topic with three replicas. A run kills a broker that is not the
 controller, and restarts it. The next run begins when the leaderships have returned to that broker. After the last run,
