@@ -9,7 +9,7 @@ measured, it goes on sampling, and records the samples that have news about one.
 import time
 from collections.abc import Collection, Mapping, Sequence
 from math import inf
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, cast
 
 import trio
 
@@ -294,11 +294,11 @@ class Sampler:
             sample["readings"] = news
         if news or (has_content and not only_for_readers and (even_if_unchanged or content != self._recorded)):
             self._recorded = content
-            self._log.emit(BrokersSampled(event="brokers_sampled", t_ns=began_ns, **sample))
+            self._log.emit(cast("BrokersSampled", {"event": "brokers_sampled", "t_ns": began_ns, **sample}))
 
     def _recorded_readings(self, name: str) -> dict[str, GroupReading] | None:
         member = self._model.stops.get(name) or self._model.faults.get(name)
-        return member and member.readers
+        return None if member is None else member.readers
 
 
 def _may_change(delays: Delays) -> bool:

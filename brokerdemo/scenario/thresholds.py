@@ -189,6 +189,8 @@ def parse_threshold(name: str, expr: str) -> Threshold:
         raise ThresholdError(f"{name}: {parts['number'] + unit!r} in {expr!r} is not a number: write one such as 1500")
     if rank is not None and not 0 < float(rank) <= 100:
         raise ThresholdError(f"{name}: p({rank}) does not exist: write p(0.1) to p(100)")
+    if rank is not None and 0.5 <= float(rank) < 1:  # as a percentile, it would let nearly any result pass
+        raise ThresholdError(f"{name}: p({rank}) looks like a quantile: write it as a percentile, such as p(99)")
     metric, group, fault_kind = named["metric"], named["group"], (named["fault_kind"] or "").rstrip(", ")
     if group and metric not in OF_GROUPS:
         raise ThresholdError(f"{name}: of your own group, the brokers can measure only {', '.join(OF_GROUPS)}")

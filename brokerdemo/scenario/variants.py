@@ -107,7 +107,7 @@ def parameters_of(scenario: Scenario) -> dict[str, inspect.Parameter]:
 
 
 def _key(name: str) -> str:
-    return name.replace("-", "_")
+    return "group_protocol" if name == "group.protocol" else name.replace("-", "_")  # as clients spell it
 
 
 def _label(value: object) -> str:
@@ -133,7 +133,7 @@ def _check_name(scenario: Scenario, name: str, running: str) -> None:
 
 
 def _is_setting(name: str) -> bool:
-    return "." in name or name.isupper()
+    return "." in _key(name) or name.isupper()
 
 
 def _variant(scenario: Scenario, values: Mapping[str, Any]) -> Scenario:

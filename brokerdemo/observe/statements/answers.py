@@ -98,11 +98,13 @@ def _readings(reports: Reports, t0_ns: int) -> list[dict[str, GroupReading]]:
     for report in (report for report in reports if "users" in report):
         command = report["stop"] if "stop" in report else report.get("injected_with", [report["fault"]])[0]
         readings = by_command[command] = {}
+        later_ms = (report["t_ns"] - t0_ns) / NS_PER_MS
         for name, reading in report["users"].get("readers", {}).items():
             readings[name] = shifted = reading.copy()
-            for field in ("caught_up_ms", "reading_ms"):
-                if ms := reading.get(field):
-                    shifted[field] = round(ms + (report["t_ns"] - t0_ns) / NS_PER_MS, 3)
+            if caught_up_ms := reading["caught_up_ms"]:
+                shifted["caught_up_ms"] = round(caught_up_ms + later_ms, 3)
+            if reading_ms := reading.get("reading_ms"):
+                shifted["reading_ms"] = round(reading_ms + later_ms, 3)
     return list(by_command.values())
 
 
@@ -347,7 +349,8 @@ def _of_clients(reports: Reports) -> list[t.Measurement]:
     most, outages, stalls = STATEMENTS_MAX, users_of(reports)["groups"], stalled_groups(reports)
     told = {group for stalled in stalls if stalled.ms and stalled.client_id is None for group in stalled.subjects}
     groups = _groups_out({group: outage for group, outage in outages.items() if group not in told})
-    omitted = {group for each in (*stalls[STALLED_GROUPS_MAX:], *groups[most:]) for group in each.subjects}
+    omitted = {group for stalled in stalls[STALLED_GROUPS_MAX:] for group in stalled.subjects}
+    omitted |= {group for out in groups[most:] for group in out.subjects}
     waits, silences = gaps(reports), sorted(_silences(reports), key=_rank_of_silence)
     more = t.MoreProducers(len(waits[most:]), len(silences[most:]), len(omitted))
     return [

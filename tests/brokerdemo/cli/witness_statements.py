@@ -234,6 +234,8 @@ def _has_changed(process, step, seen):
             return any(master and master["broker"] == process for master in seen.values("/master", before=math.inf))
         case ProcessStep.UNFENCED:
             return any(seen.values(path))
+        case ProcessStep.SERVES_IN_DOUBT:
+            return any(event.get("like_kafka") for event in seen.sequence.events)
         case ProcessStep.FENCED:
             ends = [e for e in seen.sequence.events if e["event"] in ("broker_unfenced", "broker_registered")]
             times = (e["t_ns"] / 1e9 for e in ends if e["broker"] == process)
@@ -479,6 +481,13 @@ def _(lost, seen):
     # The witness does not see the response to a write that it has given up on, which a broker may have sent.
     missing = [name for name, _ in seen.sequence.lost if name in lost.subjects]
     return lost.records <= len(missing) + len(lost.subjects) or not lost.is_exact or not seen.own(lost.subjects)
+
+
+@checks(t.OffsetsLost)
+@checks(t.TransactionLost)
+def _(_lost, seen):
+    """Check that a command has destroyed data. `test_lost_commits.py` compares these losses with a client's commits."""
+    return any(re.search(DESTRUCTIVE, step.command) for step in seen.sequence.steps if step.began < seen.ended)
 
 
 @checks(t.NoLoss)

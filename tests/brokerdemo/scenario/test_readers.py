@@ -62,7 +62,7 @@ def test_only_a_threshold_or_a_protocol_starts_readers():
         ({"load": "0"}, "no load for readers"),
         ({"readers": 0}, "has readers=0"),
         ({"readers": 2, "metrics": {"peak_lag": "count"}}, "another name"),
-        ({"vary": {"group-protocol": ["eager"]}}, "choose classic or consumer"),
+        ({"vary": {"group.protocol": ["eager"]}}, "choose classic or consumer"),
         ({"vary": {"readers": ["-1"]}}, "choose a number"),
     ],
 )

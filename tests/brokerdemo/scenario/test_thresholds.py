@@ -65,6 +65,7 @@ def test_expressions(expr: str, value: float, passed: bool) -> None:
         ("max<inf", "is not a number"),
         ("p(0)<1", "p(0) does not exist"),
         ("p(101)<1", "p(101) does not exist"),
+        ("p(0.99)<1", "p(0.99) looks like a quantile"),
     ],
 )
 def test_rejected_expressions(expr: str, says: str) -> None:
