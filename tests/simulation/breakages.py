@@ -218,7 +218,7 @@ BREAKAGES = {
         "brokerdemo.broker.replication.replica_manager", {"if self.stopping:  # another": "if False:  # another"}
     ),
     "raises-epoch-for-lost-follower": Breakage(
-        "brokerdemo.broker.core.controller.elections", {"if not ends_move:": "if False:"}
+        "brokerdemo.broker.core.controller.elections", {"if not (ends_move or dates_isr_changes):": "if False:"}
     ),
     "fails-heartbeats-while-loading": Breakage(
         "brokerdemo.broker.serving.request_handlers.group_membership",

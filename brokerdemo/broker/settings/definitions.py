@@ -728,6 +728,7 @@ def controller_settings(settings: Settings) -> ControllerSettings:
     """Extract the settings that the controller uses."""
     # This runs before every plan, so it skips the topics for which the cluster's values apply.
     used = {REASSIGN_DELAY_MS.name, UNCLEAN_LEADER_ELECTION.name, MIN_INSYNC_REPLICAS.name}
+    used |= {FLUSH_MESSAGES.name, FLUSH_MS.name}
     topics = [name for name, values in settings.topics.items() if name in INTERNAL_TOPICS or used & values.keys()]
     delays = {topic: settings.get(REASSIGN_DELAY_MS, topic) for topic in sorted(topics)}
     return ControllerSettings(
@@ -743,7 +744,13 @@ def controller_settings(settings: Settings) -> ControllerSettings:
         topic_min_insync_replicas={
             topic: replication_settings(settings, topic).min_insync_replicas for topic in delays
         },
+        syncs_logs=_syncs_logs(settings),
+        topic_syncs_logs={topic: _syncs_logs(settings, topic) for topic in delays},
     )
+
+
+def _syncs_logs(settings: Settings, topic: str = "") -> bool:
+    return min(settings.get(FLUSH_MESSAGES, topic), settings.get(FLUSH_MS, topic)) < INT64_MAX
 
 
 def log_settings(settings: Settings, topic: str) -> LogSettings:

@@ -56,7 +56,9 @@ class ZnodeInvariants(Observer):
         if new.leader == znodes.NO_LEADER or old.broker_epochs.get(old.leader) != new.broker_epochs[new.leader]:
             return
         removed = set(old.isr) - set(new.isr)
-        if new.leader_epoch != old.leader_epoch and removed.isdisjoint(partition.assignment.removing):
+        parameters = self._cluster.parameters
+        is_synced = parameters.syncs_every_record(partition.topic) or "log.flush.interval.ms" in parameters.settings
+        if new.leader_epoch != old.leader_epoch and removed.isdisjoint(partition.assignment.removing) and not is_synced:
             kernel.fail(f"the leader epoch of {partition} rose, although broker {new.leader} still leads it")
         for broker in set(new.isr) - set(old.isr):
             if (partition.key, new.broker_epochs[broker]) in self._dismissed:

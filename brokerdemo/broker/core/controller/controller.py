@@ -125,6 +125,7 @@ class _Elector:
             intact_since=self._intact_since,
             is_internal=topic in INTERNAL_TOPICS,
             waits_for_handover=self._waits_for_handover,
+            dates_isr_changes=settings.is_synced(topic) and not self._has_eligible_leaders,
         )
         # If even the controller's own registration is gone, only the partition shows which rule the brokers have.
         has_eligible_leaders = self._has_eligible_leaders if self._live else state.elr is not None

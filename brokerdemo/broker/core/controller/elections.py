@@ -18,6 +18,7 @@ Invariants:
 * An election that may lose committed records stores its leader epoch as `loss_epoch`.
 * The leader epoch rises by exactly one with each election, and when a move takes an old replica out of the ISR. A
   partition that only loses a follower keeps it (KAFKA-15021), so its clients and its other followers notice nothing.
+  A topic whose logs are synced is the exception.
 * The ISR is never empty. The controller only removes members; the leader adds them once they have caught up.
 * A member whose broker epoch has changed since it joined the ISR is removed, because it may have lost records.
 * A broker that is shutting down leads no partition that another in-sync replica could lead.
@@ -87,6 +88,7 @@ def next_state(
     forced: bool = False,
     is_internal: bool = False,
     waits_for_handover: bool = True,
+    dates_isr_changes: bool = False,
 ) -> PartitionState | None:
     """Return the partition's next state, or None if it needs no change.
 
@@ -101,6 +103,8 @@ def next_state(
         forced: An operator has requested an unclean election.
         is_internal: The partition is the log of a group or transaction coordinator.
         waits_for_handover: Replace a live leader only by the successor that it has reported as ready.
+        dates_isr_changes: Begin a leader epoch even if only a follower is removed. If the later records are synced,
+            their epoch shows after a power cut that this follower cannot have more (`log_recovery.awaited`).
     """
 
     def changed(leader: int, isr: tuple[int, ...], *, asks_for_log_ends: bool = False) -> PartitionState:
@@ -144,7 +148,7 @@ def next_state(
         with_leader = tuple(b for b in assignment.replicas if b in isr or b == state.leader)
         new = state if set(with_leader) == set(state.isr) else changed(state.leader, with_leader)
         ends_move = not set(in_sync).issubset(with_leader)
-        if not ends_move:
+        if not (ends_move or dates_isr_changes):
             new = replace(new, leader_epoch=state.leader_epoch)
         new = _with_current_reports(replace(new, handover=Handover(successors) if successors else None), assignment)
         return None if new == state else new

@@ -135,6 +135,12 @@ class ControllerSettings:
     replication_factor: int = 3
     min_insync_replicas: int = 2
     topic_min_insync_replicas: Mapping[str, int] = field(default_factory=dict)
+    syncs_logs: bool = False
+    """Whether `flush.messages` or `flush.ms` is set."""
+    topic_syncs_logs: Mapping[str, bool] = field(default_factory=dict)
+
+    def is_synced(self, topic: str) -> bool:
+        return self.topic_syncs_logs.get(topic, self.syncs_logs)
 
     def min_insync_replicas_of(self, topic: str) -> int:
         return self.topic_min_insync_replicas.get(topic, self.min_insync_replicas)

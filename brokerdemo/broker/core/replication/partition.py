@@ -105,7 +105,7 @@ class Remote:
     caught_up_ms: int  # when it last held every record that the leader had
     broker_epoch: int = UNKNOWN
     topic_version: int = UNKNOWN  # of the topic's znode, as the follower had read it
-    state_version: int = UNKNOWN  # the same for the state znode; earlier releases do not send it
+    state_version: int = UNKNOWN  # the same for the state znode
     log_end_offset: int = UNKNOWN
     fetched_ms: int = UNKNOWN
     leader_end_offset: int = UNKNOWN  # the leader's log end offset at the last fetch
@@ -605,7 +605,7 @@ class Partition:
         assert self.state is not None
         return (
             remote.topic_version >= self.topic_version
-            and (remote.state_version >= self.version or remote.state_version == UNKNOWN)
+            and remote.state_version >= self.version
             and replica not in self.assignment.removing
             and not (replica in self.state.damaged and self.state.has_whole_member)
             and remote.log_end_offset >= max(self.high_watermark, self.epoch_start_offset)

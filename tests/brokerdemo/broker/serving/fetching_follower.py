@@ -50,7 +50,7 @@ class Follower:
                 fetch_offset=offset,
                 log_start_offset=start_offset,
                 partition_max_bytes=9999,
-                **{"topic_version": 0, **fields},
+                **{"topic_version": 0, "state_version": 1, **fields},
             )
             for number, offset in offsets.items()
         }

@@ -156,12 +156,13 @@ async def test_partitions_are_not_repeated_while_an_earlier_isr_write_is_in_flig
     manager.isr_writer.write = lambda _, change: changes.append(change)
     apis.metadata.epochs |= {2: FOLLOWER_EPOCH, 3: 30}
     manager.become_leader_or_follower("t", TOPIC_ID, 0, ReplicaAssignment((1, 2, 3)), state(isr=(1,)), 1)
-    manager.follower_fetched(manager.replicas["t", 0], 3, 30, 0, 0)  # broker 3 joins first
+    manager.follower_fetched(manager.replicas["t", 0], 3, 30, 0, 0, 1)  # broker 3 joins first
     follower = Follower(apis)
     assert follower.news({0: 0}) == {0: (0, False)}
     assert follower.news({}) == {}
 
     manager.isr_written(manager.replicas["t", 0], changes[0])
+    follower.asks({0: 0}, state_version=2)
     assert [change.state.isr for change in changes] == [(1, 3), (1, 2, 3)]
 
 

@@ -152,3 +152,10 @@ def test_the_first_state_is_led_by_the_first_live_replica() -> None:
     expected = PartitionState(2, 0, (2, 3), 4, {2: 12, 3: 13}, former_isr={1: NEVER_A_MEMBER})
     assert first_state(HOME, live(2, 3), controller_epoch=4) == expected
     assert first_state(HOME, live(5), controller_epoch=4) is None
+
+
+@pytest.mark.parametrize(("is_synced", "leader_epoch"), [(False, 5), (True, 6)])
+def test_the_loss_of_a_follower_begins_an_epoch_only_if_the_log_is_synced(is_synced, leader_epoch) -> None:
+    options = {"controller_epoch": 1, "return_to_preferred": False, "dates_isr_changes": is_synced}
+    after = next_state(HOME, state(1, (1, 2, 3)), live(1, 3), **options)
+    assert (after.leader, after.isr, after.leader_epoch) == (1, (1, 3), leader_epoch)

@@ -102,7 +102,7 @@ class Cluster:
         leader.apply_state(self.state, 0, self.assignment, self.live[self.state.leader], 0)
         leader.appended(1)
         for broker, epoch in self.live.items():
-            leader.follower_fetched(broker, epoch, 1, 0)
+            leader.follower_fetched(broker, epoch, 1, 0, state_version=leader.version)
         return leader
 
     @property

@@ -319,7 +319,7 @@ class Simulation:
         records: list[tuple[int, int]] = []
         if parted is None:
             assert offset <= node.log.end
-            partition.follower_fetched(replica, broker_epoch, offset, self.now_ms)
+            partition.follower_fetched(replica, broker_epoch, offset, self.now_ms, state_version=partition.version)
             records = node.log.records[offset : offset + BATCH_RECORDS]
         answer = (fetch_id, leader_epoch, parted, records, partition.high_watermark)
         self.messages.append(("answer", replica, answer))

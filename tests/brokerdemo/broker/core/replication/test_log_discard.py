@@ -64,7 +64,7 @@ def replica(broker_id: int, case: SimpleNamespace) -> tuple[Partition, SimpleNam
     partition = Partition(broker_id, ReplicationSettings(1, 10_000), case.high_watermark, case.log_end_offset)
     partition.apply_state(state, 0, ReplicaAssignment(case.replicas, case.adding), 10, 0)
     if case.has_fetched:
-        partition.follower_fetched(FOLLOWER, 21, 10, 0)
+        partition.follower_fetched(FOLLOWER, 21, 10, 0, state_version=partition.version)
     leader_epochs = LeaderEpochs([(case.last_epoch, 10)] if case.last_epoch >= 0 else [])
     return partition, SimpleNamespace(
         **vars(case), leader_epochs=leader_epochs, has_every_offset=lambda *_: not case.has_gaps

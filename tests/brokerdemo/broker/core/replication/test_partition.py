@@ -28,7 +28,7 @@ def leader(isr: tuple[int, ...] = REPLICAS, log_end_offset: int = 10, high_water
 
 
 def fetched(partition: Partition, follower: int, offset: int, now_ms: int = 0) -> None:
-    partition.follower_fetched(follower, EPOCHS[follower], offset, now_ms)
+    partition.follower_fetched(follower, EPOCHS[follower], offset, now_ms, state_version=partition.version)
 
 
 def test_a_leader_epoch_never_goes_back() -> None:
@@ -170,7 +170,7 @@ def test_a_request_of_another_leader_epoch_is_fenced(named: int, error: ErrorCod
 )
 def test_a_follower_that_may_not_join(offset: int, broker_epoch: int, why: str) -> None:
     partition = leader((1, 2))
-    partition.follower_fetched(3, broker_epoch, offset, 0)
+    partition.follower_fetched(3, broker_epoch, offset, 0, state_version=partition.version)
     assert partition.isr_change(0) is None, why
 
 
@@ -187,7 +187,7 @@ def test_a_follower_joins_once_it_reaches_the_epoch_start_offset() -> None:
 def test_an_earlier_incarnation_of_a_follower_does_not_count() -> None:
     partition = leader((1, 3))
     partition.appended(11)
-    partition.follower_fetched(3, EPOCHS[3] - 1, 11, 0)
+    partition.follower_fetched(3, EPOCHS[3] - 1, 11, 0, state_version=partition.version)
     assert partition.high_watermark == 10
 
 
@@ -255,6 +255,7 @@ def test_a_late_rejection_of_an_earlier_write_starts_no_second_write() -> None:
     fetched(partition, 3, 10)
     rejected = partition.isr_change(0)
     partition.apply_state(state(isr=(1,)), 8, ASSIGNED, 11, 0)  # the controller wrote first
+    fetched(partition, 3, 10)
     assert partition.isr_change(0) is not None
     partition.isr_not_written(rejected)
     partition.apply_state(state(isr=(1,)), 8, ASSIGNED, 11, 0)
@@ -336,9 +337,9 @@ def test_a_follower_joins_only_after_it_has_read_the_current_assignment() -> Non
     """Version 4 removed broker 3, and version 5 added it back. If it reads version 4 late, it deletes its log."""
     partition = leader((1, 2))
     partition.topic_version = 5
-    partition.follower_fetched(3, EPOCHS[3], 10, 0, topic_version=3)
+    partition.follower_fetched(3, EPOCHS[3], 10, 0, topic_version=3, state_version=partition.version)
     assert partition.isr_change(0) is None
-    partition.follower_fetched(3, EPOCHS[3], 10, 0, topic_version=5)
+    partition.follower_fetched(3, EPOCHS[3], 10, 0, topic_version=5, state_version=partition.version)
     assert partition.isr_change(0).state.isr == REPLICAS
 
 
