@@ -88,11 +88,15 @@ class LostAcks:
         self._histories: dict[TopicPartition, _History] = {}
         self._with_stale_leader: set[TopicPartition] = set()
         """The partitions whose former leader may not know that it was replaced, and so may acknowledge more."""
+        self._groups: set[str] = set()
+        """The groups of all samples. The latest lacks those whose coordinator was loading."""
 
     def listen(self, event: BaseEvent, update: Update) -> None:
         for change in update.changes:
             if isinstance(change, PartitionChange) and change.after is None:
                 self._histories.pop(change.key, None)
+        if event["event"] == "brokers_sampled":
+            self._groups |= self._state.groups
         if event["event"] not in _OF_LOGS or not is_evidence(event):
             return
         if is_a(event, LeaderStarted) and "log_end_offset" in event:
@@ -195,7 +199,8 @@ class LostAcks:
 
     def _report_lost_offsets(self, key: TopicPartition) -> None:
         if self._is_newly_cut(key, key, dict(self._acknowledged(key))):
-            keys = {group: offsets_of(key, group) for group in self._state.groups_by_partition().get(key, ())}
+            known = self._state.groups_by_partition(self._groups).get(key, ())
+            keys = {group: offsets_of(key, group) for group in known}
             groups = [group for group, own in keys.items() if self._is_newly_cut(key, own, self._entries(key, own))]
             self._log.emit({"event": "commits_lost", "of": "offsets", "groups": groups})
 

@@ -58,3 +58,20 @@ def test_a_commit_is_lost_with_its_coordinators_log_unless_its_marker_is_written
         fault = brokers.kill(coordinator, power_cut=True)
     brokers.heal()
     assert losses_in(brokers, fault) == [t.NoLoss.FINAL if has_marker else t.TransactionLost(1)]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_committed", [False, True])
+def test_the_offsets_of_a_transaction_are_lost_only_if_it_was_committed(brokers, is_committed):
+    client = {"bootstrap.servers": brokers.bootstrap, "log_level": 0}
+    producer, consumer = Producer({**client, "transactional.id": "pay"}), Consumer({**client, "group.id": "indexer"})
+    producer.init_transactions(PATIENCE_S)
+    producer.begin_transaction()
+    producer.send_offsets_to_transaction([TopicPartition("orders", 0, 0)], consumer.consumer_group_metadata())
+    (producer.commit_transaction if is_committed else producer.abort_transaction)(PATIENCE_S)
+    consumer.committed([TopicPartition("orders", 0)], PATIENCE_S)  # it waits for the marker
+    consumer.close()
+
+    fault = brokers.kill("coordinator:indexer", lose_disk=True)
+    brokers.heal()
+    assert (t.OffsetsLost(("indexer",)) in losses_in(brokers, fault)) == is_committed

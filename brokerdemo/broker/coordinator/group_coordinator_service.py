@@ -5,7 +5,7 @@ A new coordinator restores the groups, with their members and generations, from 
 Kafka counterpart: GroupCoordinatorService.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 
@@ -211,17 +211,22 @@ class GroupCoordinatorService(CoordinatorRuntime[GroupMetadataManager]):
         end = self._log_end_offset(shard) + len(offsets)
 
         def note_and_acknowledge(error: ErrorCode) -> None:
-            if error is ErrorCode.NONE and offsets and (log := self._log_of(shard)) is not None:
-                where = OFFSETS_TOPIC, shard.number
-                for key in (where, offsets_of(where, offsets[0][0].group)):
-                    self._replicas.channel.ack_table.set_end(key, log.leader_epoch, end)
+            if error is ErrorCode.NONE:
+                self._note_commits(shard, offsets, end)
             done(error)
 
         if producer == NO_PRODUCER:
             self._change_offsets(shard, [*offsets], note_and_acknowledge)
         else:
             shard.group(offsets[0][0].group)  # so that the pending offsets can be deleted
-            self._write(shard, records_of(offsets, wall_ms()), note_and_acknowledge, producer)
+            self._write(shard, records_of(offsets, wall_ms()), done, producer)
+
+    def _note_commits(self, shard: GroupMetadataManager, offsets: Iterable[tuple[Key, object]], end: int) -> None:
+        """Tell the supervisor that the groups of these offsets lose a commit if the log is cut before `end`."""
+        where, log = (OFFSETS_TOPIC, shard.number), self._log_of(shard)
+        if log is not None and (of_groups := {offsets_of(where, key.group) for key, _ in offsets}):
+            for key in (where, *sorted(of_groups)):
+                self._replicas.channel.ack_table.set_end(key, log.leader_epoch, end)
 
     def end_transaction(
         self,
@@ -239,7 +244,10 @@ class GroupCoordinatorService(CoordinatorRuntime[GroupMetadataManager]):
             if error is ErrorCode.NONE or (marker.committed and self._log_end_offset(shard) > log_offset):
                 shard.apply_committed(log_offset)
             if marker.committed:
-                shard.commit(map(read, written))
+                offsets = list(map(read, written))
+                shard.commit(offsets)
+                if error is ErrorCode.NONE:
+                    self._note_commits(shard, offsets, log_offset + 1)
             done(error)
 
         log = self._log_of(shard)

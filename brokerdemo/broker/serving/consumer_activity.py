@@ -111,7 +111,8 @@ class ConsumerActivity:
 
     def __init__(self) -> None:
         self._cursors: dict[Connection, dict[PartitionKey, Cursor]] = {}
-        self._ended: deque[Cursor] = deque(maxlen=ENDED_MAX)
+        self._ended: deque[CursorSample] = deque(maxlen=ENDED_MAX)
+        """Not the cursors themselves, which would keep their connections and buffers in memory."""
 
     def note(self, fetch: Fetch, replica: Replica, offset: int, limit: int, records: LogSlice | None) -> None:
         """Note what a fetch has found between two offsets. One that waits calls this again with each lookup."""
@@ -133,17 +134,17 @@ class ConsumerActivity:
             if cursor.offset == offset and cursor.leader_epoch == leader_epoch:
                 cursor.fetch, cursor.limit, cursor.start = fetch, offset, cursor.start or (fetch.arrived_ns, offset)
                 return cursor
-            self._ended.append(cursor)
+            self._ended.append(cursor.collect())
         cursor = cursors[key] = Cursor(fetch, key, leader_epoch, offset)
         return cursor
 
     def _end_closed(self) -> None:
         for connection in [connection for connection in self._cursors if not connection.is_open]:
-            self._ended += self._cursors.pop(connection).values()
+            self._ended += map(Cursor.collect, self._cursors.pop(connection).values())
 
     def collect(self) -> list[CursorSample]:
         """Return the present cursors and those that have ended, with their reads since the last call."""
         self._end_closed()
-        cursors = [*self._ended, *(cursor for cursors in self._cursors.values() for cursor in cursors.values())]
+        ended = list(self._ended)
         self._ended.clear()
-        return [cursor.collect() for cursor in cursors]
+        return ended + [cursor.collect() for cursors in self._cursors.values() for cursor in cursors.values()]

@@ -133,9 +133,8 @@ class Producers:
         for batch in unanswered:
             waits[batch["client_id"]][batch["partition"]] = batch["wait"]
             self._producers.setdefault(batch["client_id"], _Producer(batch["client_id"], now_ns))
-        latest = sorted(self._producers.items(), key=lambda item: (bool(item[1].longest), item[1].answered_ns))[
-            -KNOWN_MAX:
-        ]
+        ranked = sorted(self._producers.items(), key=lambda item: (bool(item[1].longest), item[1].answered_ns))
+        latest = ranked[-KNOWN_MAX:]
         is_lasting = any(during.over_ns > now_ns for during in measured)
         self._producers = {
             name: producer for name, producer in latest if is_lasting or now_ns - producer.answered_ns < FORGET_AFTER_NS

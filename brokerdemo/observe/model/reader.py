@@ -119,13 +119,8 @@ class Reader:
         # After a truncation, the same offsets have other records.
         again = min(self.furthest, read.end_offset) - read.offset if self.furthest <= read.offset + read.lag else 0
         self.furthest = max(min(self.furthest, read.offset + read.lag), read.end_offset)
-        self.offset, self.read_ns, self.present, self.behind, self.bound = (
-            read.end_offset,
-            read.last_ns,
-            None,
-            None,
-            None,
-        )
+        self.offset, self.read_ns = read.end_offset, read.last_ns
+        self.present = self.behind = self.bound = None
         return max(0, again)
 
     @property

@@ -13,6 +13,7 @@ from operator import itemgetter
 from typing import Final
 
 from brokerdemo.common.durations import NS_PER_MS, NS_PER_S
+from brokerdemo.common.moments import STALL_NS
 from brokerdemo.common.samples import NAMED_PARTITIONS_MAX, CursorSample, GroupReading, GroupSample, Read
 from brokerdemo.common.topic_partition import TopicPartition
 from brokerdemo.observe.model.fault import Fault
@@ -23,7 +24,8 @@ from brokerdemo.observe.model.recovery import needs_load
 AFTER_RECOVERY_NS, AFTER_OUTAGE_NS = 10 * NS_PER_S, 60 * NS_PER_S
 """A stall may begin this late, because a consumer learns of a rebalance only with a heartbeat or a timeout."""
 BRIEF_NS: Final = 500 * NS_PER_MS
-"""A shorter stall counts only if it begins within that time of the fault's end, or while its reader catches up."""
+"""A stall of under `STALL_NS` counts only if it begins by this long after the fault's end, or while its reader catches
+up. In the moves that follow a fault, it does not count."""
 WATCHES_MAX: Final = 10
 
 
@@ -39,14 +41,16 @@ class _Watch:
     def until_ns(self) -> float:
         """A stall that begins after this has another cause."""
         member, incident = self.member, self.member.incident
+        if member.is_sequel:
+            return min(member.next_ns, member.over_ns + STALL_NS)
         ends_ns = incident.recovered_ns + AFTER_RECOVERY_NS, member.shared_over_ns + AFTER_OUTAGE_NS
         return min(member.next_ns, incident.next_ns, max(min(ends_ns), member.over_ns + AFTER_RECOVERY_NS))
 
     def stalls_of(self, reader: Reader, until_ns: float) -> Iterable[Stall]:
         """Yield the stalls in this watch, and those that follow before the reader has caught up."""
-        calm_ns = min(until_ns, self.member.over_ns + BRIEF_NS)
+        calm_ns = 0 if self.member.is_sequel else min(until_ns, self.member.over_ns + BRIEF_NS)
         for stall in filter(None, (*reader.stalls, reader.present)):
-            is_late_and_long = stall.began_ns < until_ns and stall.ended_ns - stall.began_ns > BRIEF_NS
+            is_late_and_long = stall.began_ns < until_ns and stall.ended_ns - stall.began_ns > STALL_NS
             if stall.ended_ns > self.member.t0_ns and (stall.began_ns < calm_ns or is_late_and_long):
                 calm_ns = max(calm_ns, stall.caught_up_ns or inf)
                 yield stall

@@ -113,9 +113,8 @@ def _whole_reading(readings: Sequence[GroupReading]) -> GroupReading:
     ordered = sorted(readings, key=lambda reading: reading["stalled_ms"], reverse=True)
     caught_up, again = [each["caught_up_ms"] for each in readings], [each["read_again"] for each in readings]
     whole, notable = ordered[0].copy(), [each for each in ordered if 2 * each["stalled_ms"] >= ordered[0]["stalled_ms"]]
-    whole["partitions"] = [*dict.fromkeys(name for each in notable for name in each["partitions"])][
-        :NAMED_PARTITIONS_MAX
-    ]
+    partitions = dict.fromkeys(name for each in notable for name in each["partitions"])
+    whole["partitions"] = list(partitions)[:NAMED_PARTITIONS_MAX]
     whole["is_ongoing"] = any(reading["is_ongoing"] for reading in readings)
     whole["peak_lag"] = max(reading["peak_lag"] for reading in readings)
     whole["caught_up_ms"] = None if None in caught_up else max(ms or 0 for ms in caught_up)

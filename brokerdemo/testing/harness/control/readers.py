@@ -89,20 +89,25 @@ async def reading_of(cluster: ClusterObserver, member: str, group: str) -> Group
     readings = report["users"].get("readers", {}) if "users" in report else {}
     if group not in readings:
         why = f"only {', '.join(map(repr, readings))} did" if readings else "no group did"
-        what = f"the group {group!r} is not measured, because it was not seen reading your topics before the fault"
-        raise ClusterError(Code.NOT_FOUND, what, why, "check its id, and wait for its first record before the fault")
+        what = f"the group {group!r} is not measured, because it was not reading your topics when the fault began"
+        raise ClusterError(Code.NOT_FOUND, what, why, "check its id, and that it runs and has read a record by then")
     return readings[group]
 
 
 async def caught_up(cluster: ClusterObserver, member: str, group: str, within: str) -> CaughtUp:
-    """Wait until the lag of a group is back to normal. Raise as `reading_of` does, or NotInTime."""
+    """Wait until the lag of a group is back to normal. Raise as `reading_of` does, or NotInTime.
+
+    A group without members may have exited because of the fault. It counts only if it was seen to catch up.
+    """
     results: list[CaughtUp] = []
 
     async def look() -> list[str]:
         reading = await reading_of(cluster, member, group)
+        if reading.get("is_gone") and (member, group) not in cluster._caught_up:
+            return [f"the group {group} to catch up; it has no members"]
         if reading["caught_up_ms"] is None or reading["is_ongoing"]:
-            state = "; it has no members" if reading.get("is_gone") else ""
-            return [f"the group {group} to catch up; its lag has reached {reading['peak_lag']}{state}"]
+            return [f"the group {group} to catch up; its lag has reached {reading['peak_lag']}"]
+        cluster._caught_up.add((member, group))
         results.append(
             CaughtUp(reading["caught_up_ms"], reading["stalled_ms"], reading["peak_lag"], reading["read_again"])
         )

@@ -65,6 +65,7 @@ class ClusterObserver:
         self._patience_ms = patience_ms
         self._waiter = Waiter(client)
         self._since = 0  # sequence number of the last event before the latest command; waits start after it
+        self._caught_up: set[tuple[str, str]] = set()  # each fault or stop, with a group that has caught up after it
         self.view = View(cast("Status", {}))
         """The cached snapshot of the cluster's state. `refresh` updates it."""
 

@@ -170,7 +170,7 @@ def test_a_brief_stall_after_the_recovery_does_not_put_off_the_catching_up(shop)
     shop.log.check(80)
     shop.stall(consumer, 400)
     shop.until(5_000)
-    shop.stall(consumer, 5_300)
+    shop.stall(consumer, 5_800)
     assert shop.reading(6_000)["caught_up_ms"] == 400
 
 
