@@ -233,7 +233,8 @@ def _summary(name: str, described: _Described) -> str:
     epoch = "" if group.epoch is None else f", epoch {group.epoch}"
     without = f", {idle} without partitions" if idle else ""
     members = f"{plural(len(group.members), 'member')}{without}{silent}"
-    return f"group {name}: {group.state.lower()}{epoch}, {members}{_waits_for(described)}"
+    state = group.state.lower().replace("rebalance", " a rebalance")
+    return f"group {name}: {state}{epoch}, {members}{_waits_for(described)}"
 
 
 def _waits_for(described: _Described) -> str:

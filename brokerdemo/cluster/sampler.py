@@ -120,7 +120,8 @@ class Sampler:
         }
         groups = {name: seen.group for name, seen in self._groups.items()}
         self._sample_readers(now_ns, groups, measured)
-        return {"logs": list(self._logs.values()), "groups": groups, "producers": producers}
+        logs, unread = list(self._logs.values()), self._readers.unread()
+        return {"logs": logs, "groups": groups, "producers": producers, "unread": unread}
 
     def _sample_readers(self, now_ns: int, groups: dict[str, GroupSample], measured: Sequence[Disruptions]) -> None:
         def outages(partition: str, from_ns: int, to_ns: int) -> list[range]:

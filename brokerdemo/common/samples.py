@@ -191,6 +191,9 @@ class Sample(TypedDict):
     producers: dict[str, ProducerSample]
     readings: NotRequired[dict[str, dict[str, GroupReading]]]
     """In a recorded sample: the readings that have changed, by the id of their fault or stop, and by group id."""
+    unread: NotRequired[dict[str, list[tuple[str, int]]]]
+    """Except in a recorded sample: by group id, each partition with new records of which it has read nothing, and since
+    which monotonic time in ns."""
     more_groups: NotRequired[list[str]]
     """The ids of the groups for which a recorded sample has no room."""
 

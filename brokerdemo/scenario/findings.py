@@ -53,10 +53,12 @@ def judge(run: Run, scenario: Scenario, seen: Seen) -> None:
         losses += [seen.why_unread] if seen.why_unread else []
     sentences = {"lost": "; ".join(losses), "stuck": "writes of the load still wait, although the cluster is healed"}
     doubts = [with_advice(name, sentence) for name, sentence in seen.doubts if name not in scenario.accepted]
+    has_failed_reader = bool(seen.why_unread) and not unread  # the others have taken over its partitions
+    not_compared = seen.why_unread if has_failed_reader else seen.not_compared
     evidence = Evidence(
         is_triggered=not doubts,
         is_finished=seen.final_check is None or seen.final_check["waiting_ms"] is None,
-        is_compared=not seen.not_compared,
+        is_compared=not not_compared,
         lost=of_users.records + of_load + len(commits) + unread,
         accepted=scenario.accepted.intersection(ACCEPTABLE),
     )
@@ -66,7 +68,7 @@ def judge(run: Run, scenario: Scenario, seen: Seen) -> None:
         finding = evidence.failures[0]
         run.trouble = Trouble("finding", "story", with_advice(finding, sentences[finding]))
     elif run.trouble is None and evidence.verdict is Verdict.NOT_JUDGED:
-        run.trouble = Trouble("not_judged", "story", seen.not_compared or doubts[0])
+        run.trouble = Trouble("not_judged", "story", not_compared or doubts[0])
 
 
 def with_advice(finding: str, sentence: str) -> str:

@@ -340,9 +340,11 @@ async def _restoring(
         with _shielded():
             try:
                 journal.topics.clear()  # its topics stay
-                await cluster._undo(journal)
-                if scenario.readers:
-                    await reading.remove(cluster)
+                try:
+                    await cluster._undo(journal)
+                finally:
+                    if scenario.readers:
+                        await reading.remove(cluster)
                 run.warnings += journal.remarks
                 if await _load_of(cluster) != before:
                     await Cluster.load(cluster, before.rate, topic=before.topic)

@@ -99,6 +99,14 @@ class Readers:
         self._close_watches(now_ns, readings)
         return readings
 
+    def unread(self) -> dict[str, list[tuple[str, int]]]:
+        """Return for each group the partitions with records that it has yet to read, each since which sample."""
+        unread = defaultdict[str, list[tuple[str, int]]](list)
+        for reader in (reader for readers in self._readers.values() for reader in readers):
+            for group in reader.groups:
+                unread[group] += [(reader.partition, reader.behind[0])] if reader.behind else []
+        return unread
+
     def keep(self, partitions: Container[TopicPartition]) -> None:
         """Stop following the readers of partitions that no longer exist."""
         for name in [name for name in self._readers if TopicPartition.parse(name) not in partitions]:

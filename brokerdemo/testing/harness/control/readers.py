@@ -5,6 +5,7 @@ from typing import Any
 
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.common.plurals import some
 from brokerdemo.common.samples import GroupReading
 from brokerdemo.kafka.client import real_time as time
 from brokerdemo.observe.fault_report import MemberReport
@@ -100,6 +101,8 @@ async def caught_up(cluster: ClusterObserver, member: str, group: str, within: s
     A group without members may have exited because of the fault. It counts only if it was seen to catch up.
     """
     results: list[CaughtUp] = []
+    # A stall may have begun too late for the report, or too recently. So the group must also read what waits now.
+    waiting = (await cluster._ask(verbs.sample()))["unread"].get(group, [])
 
     async def look() -> list[str]:
         reading = await reading_of(cluster, member, group)
@@ -107,6 +110,9 @@ async def caught_up(cluster: ClusterObserver, member: str, group: str, within: s
             return [f"the group {group} to catch up; it has no members"]
         if reading["caught_up_ms"] is None or reading["is_ongoing"]:
             return [f"the group {group} to catch up; its lag has reached {reading['peak_lag']}"]
+        unread = [] if reading.get("is_gone") else (await cluster._ask(verbs.sample()))["unread"].get(group, [])
+        if partitions := [entry[0] for entry in unread if entry in waiting]:
+            return [f"the group {group} to catch up; it has read nothing more of {some(partitions)}"]
         cluster._caught_up.add((member, group))
         results.append(
             CaughtUp(reading["caught_up_ms"], reading["stalled_ms"], reading["peak_lag"], reading["read_again"])
