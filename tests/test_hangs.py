@@ -51,8 +51,8 @@ BROKER = r"Its stderr is \S+/brokers/1/stderr\n.* in watch_clock\n"
     [
         pytest.param("test_timeout", rf" in test_timeout\n.*{BROKER}", marks=pytest.mark.long),
         ("test_deadline", rf"/brokers/2/stderr\nIt is PAUSED.*{BROKER}"),
-        ("test_subprocess", r"line 1 in stuck\n"),
-        ("test_gil", r"line \d+ in test_gil\n"),
+        pytest.param("test_subprocess", r"line 1 in stuck\n", marks=pytest.mark.long),
+        pytest.param("test_gil", r"line \d+ in test_gil\n", marks=pytest.mark.long),
     ],
     ids=["pytest-timeout", "own deadline", "subprocess", "GIL held"],
 )

@@ -81,6 +81,7 @@ def test_two_removals_at_once_leave_one_copy(shell: Shell) -> None:
     assert shell("consume pair --exit").out == "paid\n"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("line", "code"), [("restart dead --clean", 0), ("remove dead", 4)])
 def test_the_target_dead_spares_a_broker_that_another_command_starts(line: str, code: int, shell: Shell) -> None:
     shell(f"{UP} -n 2 --topic t:1:2")

@@ -119,6 +119,7 @@ def test_the_prober_the_secure_settings_and_a_cut_follow_new_ports(run, cli):
     assert run("timeline s2 --json").json["is_over"]
 
 
+@pytest.mark.long
 @pytest.mark.tour
 def test_a_cut_link_stays_cut_at_a_new_port(run, cli):
     """Cut only the follower's requests, because a cut of the responses does not depend on the leader's port."""

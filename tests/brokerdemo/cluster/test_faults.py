@@ -131,6 +131,7 @@ def test_a_write_that_stalls_on_a_slow_disk_delays_the_moment_when_clients_can_w
     assert cluster.call("timeline")["moments"]["writable_ms"] > 1_000
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("verb", "arguments", "awaited"),
     [

@@ -190,7 +190,7 @@ def test_a_restart_does_not_wait_for_a_dead_broker_that_has_the_records(up):
     assert "broker 2 is still dead: brokerdemo restart dead" in brokerdemo("heal").stderr
 
 
-@pytest.mark.processes
+@pytest.mark.long
 def test_a_move_to_a_paused_broker_can_be_cancelled(up):
     cluster = up(topics=(TopicSpec(name="t", partitions=1, rf=1),), session_timeout_ms=1500)
     assert move("t", [1]).returncode == 0

@@ -19,6 +19,7 @@ def demo(acks="1", state="live"):
     return sample(0) | {"groups": {}, "demo_clients": {"demo-producer": {"state": state, "acks": acks}}}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("key", "verb"), [("k", "kill"), ("p", "pause"), ("r", "restart")])
 def test_a_key_is_armed_only_while_its_prompt_is_shown(key, verb, live, page):
     page.keyboard.press(key)
@@ -32,6 +33,7 @@ def test_a_key_is_armed_only_while_its_prompt_is_shown(key, verb, live, page):
     assert live.show(6_000) == SERVED
 
 
+@pytest.mark.long
 def test_a_replay_shows_the_prompt_too(live, page):
     dead_broker(live)
     live.show(1_600)
@@ -41,6 +43,7 @@ def test_a_replay_shows_the_prompt_too(live, page):
     assert texts(page, "#title") == ["Type the broker to kill."]
 
 
+@pytest.mark.long
 def test_a_reload_keeps_the_modes_and_the_acks_of_the_producer(live, page):
     page.keyboard.press("q")
     page.reload()
@@ -66,6 +69,7 @@ def test_a_link_that_is_pasted_into_a_read_only_tab_gives_it_the_buttons(live, p
     assert "#" not in page.url
 
 
+@pytest.mark.long
 def test_the_focus_stays_with_a_process_whose_buttons_change(live, page):
     page.keyboard.press("f")
     live.show(0, demo())
@@ -80,6 +84,7 @@ def test_the_focus_stays_with_a_process_whose_buttons_change(live, page):
     assert page.locator(":focus").get_attribute("aria-label") == "Resume coordination server"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("response", [{"status": 404}, {"body": '{"steps": ['}])
 def test_a_replay_that_cannot_be_loaded_is_reported(response, live, page):
     dead_broker(live)
@@ -90,6 +95,7 @@ def test_a_replay_that_cannot_be_loaded_is_reported(response, live, page):
     assert page.evaluate("scheduler.state.name") == "live"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("response", "detail"),
     [
@@ -107,6 +113,7 @@ def test_a_refused_command_is_explained_below_the_title(response, detail, live, 
     assert texts(page, "#detail") == [detail]
 
 
+@pytest.mark.long
 def test_a_long_line_of_answers_gets_shorter_and_not_smaller(live, page):
     dead_broker(live)
     live.show(1_600)
@@ -120,12 +127,14 @@ def test_a_long_line_of_answers_gets_shorter_and_not_smaller(live, page):
         page.keyboard.press("f")
 
 
+@pytest.mark.long
 def test_a_broker_has_its_rack_in_its_column(live, page):
     live.view.status["brokers"][0]["rack"] = "<b>a"
     live.show(0)
     assert texts(page, "thead th:nth-of-type(1) .timer") == ["rack <b>a"]
 
 
+@pytest.mark.long
 def test_the_second_click_of_a_double_click_does_not_press_the_button_that_has_taken_the_place(live, page):
     kill = page.get_by_role("button", name="Kill broker 1").bounding_box()
     for state in "dead", "live":
@@ -140,6 +149,7 @@ def test_the_second_click_of_a_double_click_does_not_press_the_button_that_has_t
     assert live.commands == [("kill", 1), ("restart", 1), ("pause", 2)]
 
 
+@pytest.mark.long
 def test_a_page_whose_server_has_ended_with_the_cluster_does_not_claim_to_know_the_cluster(live, page):
     send(page, {"cluster": live.view.values["cluster"] | {"state": "stopped"}})
     page.clock.fast_forward(2_000)
@@ -150,6 +160,7 @@ def test_a_page_whose_server_has_ended_with_the_cluster_does_not_claim_to_know_t
     ]
 
 
+@pytest.mark.long
 def test_all_of_workers_stays_in_view_when_the_other_panels_fill_up(live, page):
     page.set_viewport_size({"width": 1280, "height": 800})
     page.keyboard.press("f")
@@ -164,6 +175,7 @@ def test_all_of_workers_stays_in_view_when_the_other_panels_fill_up(live, page):
     assert last["y"] + last["height"] <= tree["y"] + tree["height"] + 1
 
 
+@pytest.mark.long
 def test_a_planned_move_is_not_called_a_problem(live, page):
     page.keyboard.press("f")
     replicas = [["t", 0, [4, 2, 3, 1]], *(["u", number, [4]] for number in range(20))]

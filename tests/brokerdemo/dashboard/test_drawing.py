@@ -12,6 +12,7 @@ from tests.brokerdemo.dashboard.pages import draw, draw_shop, producer, send, te
 from tests.brokerdemo.observe.recorded import Log, waited
 
 
+@pytest.mark.long
 def test_a_report_lists_skipped_thresholds_last(page: Any, tmp_path: Path) -> None:
     outcomes = [{"passed": None, "skipped": True}, {"passed": True}, {"passed": False}]
     rows = [{"metric": "m", "expr": "max < 5", "shown": "7.25 ms", "note": "why", **outcome} for outcome in outcomes]
@@ -22,6 +23,7 @@ def test_a_report_lists_skipped_thresholds_last(page: Any, tmp_path: Path) -> No
     assert page.locator("#verdict button.failed").inner_text().endswith("(why)")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("external", [False, True])
 def test_the_report_of_a_drill_has_no_teaching_controls(page: Any, tmp_path: Path, external: bool) -> None:
     (tmp_path / "report.html").write_text(page_with("", [Recording()], status="passed", external=external))
@@ -29,6 +31,7 @@ def test_the_report_of_a_drill_has_no_teaching_controls(page: Any, tmp_path: Pat
     assert page.locator("#projector").is_visible() != external
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("targets", "peers", "lines_before", "labels", "arcs"),
     [
@@ -56,6 +59,7 @@ def test_a_split_is_a_dividing_line(
     assert page.locator(".link.cut").count() == arcs
 
 
+@pytest.mark.long
 def test_each_topic_shows_its_own_group_and_prefers_one_with_a_silent_member(page: Any, tmp_path: Path) -> None:
     def group(topic: str, session: list[int] | None = None) -> dict[str, Any]:
         member = {"member_id": "m", "client_id": "c", "partitions": [f"{topic}/0"], "session": session}
@@ -82,6 +86,7 @@ def test_each_topic_shows_its_own_group_and_prefers_one_with_a_silent_member(pag
 GAP = {"fault": "f1", "partition": "t/0", "ms": 3_680}
 
 
+@pytest.mark.long
 def test_a_partition_whose_gap_goes_on_has_no_arrow(page: Any, tmp_path: Path) -> None:
     cell = page.locator("tr", has_text="t/0").locator("td.producer")
     draw_shop(page, tmp_path, **waited(GAP | {"is_ongoing": True}))
@@ -92,12 +97,14 @@ def test_a_partition_whose_gap_goes_on_has_no_arrow(page: Any, tmp_path: Path) -
     assert "for 900 ms" in cell.inner_text()
 
 
+@pytest.mark.long
 def test_a_producer_that_has_stopped_does_not_label_the_column_of_one_that_writes(page: Any, tmp_path: Path) -> None:
     draw_shop(page, tmp_path)
     send(page, producer("old", records_per_s=0, acks="all"))
     assert page.locator("th.producer").inner_text().split() == ["shop", "acks=1", "5", "records/s"]
 
 
+@pytest.mark.long
 def test_the_line_stays_until_a_replay_begins_unless_the_class_predicts(page: Any, tmp_path: Path) -> None:
     draw_shop(page, tmp_path)
     page.evaluate("scheduler.state = { name: ANNOUNCED }; drawPresent()")
@@ -106,6 +113,7 @@ def test_the_line_stays_until_a_replay_begins_unless_the_class_predicts(page: An
     assert page.locator("#answers").inner_text() == ""
 
 
+@pytest.mark.long
 def test_the_projector_follows_the_traffic_and_a_closed_banner_stays_closed(page: Any, tmp_path: Path) -> None:
     page.clock.install()
     draw_shop(page, tmp_path)
@@ -182,6 +190,7 @@ def test_a_projector_shows_a_whole_replay_on_one_screen_and_nothing_jumps(page: 
     expect(page.locator("#predict .failed strong")).to_have_text("the operating system")  # the right answer stands out
 
 
+@pytest.mark.long
 def test_a_restart_has_its_answers_and_a_row_for_each_broker(page: Any, tmp_path: Path) -> None:
     log = Log()
     recording, known = Recording(log.events), len(log.events)

@@ -107,6 +107,7 @@ def test_the_report_of_one_member_has_its_whole_incident():
     assert list(recording.replays()) == ["s1", "f1"]
 
 
+@pytest.mark.long
 def test_a_loss_after_the_recovery_is_in_the_total_but_not_in_the_row_of_the_kill(live, page):
     kill_and_return(live, 0, 1, 2, lost=(5, 14))
     lose_records(live, 60_000, 900, 1)
@@ -117,6 +118,7 @@ def test_a_loss_after_the_recovery_is_in_the_total_but_not_in_the_row_of_the_kil
     assert page.locator(".row-lost").text_content() == "14 lost"
 
 
+@pytest.mark.long
 def test_the_return_of_a_leader_adds_to_the_total_and_has_a_row_below_the_kill(live, page):
     kill_and_return(live, 0, 1, 2, lost=(5, 14))
     live.show(2_000)
@@ -156,6 +158,7 @@ def test_a_removal_has_a_row_a_table_and_a_replay():
     assert differing_figures(values, log.model) == []
 
 
+@pytest.mark.long
 def test_the_banner_adds_up_the_incidents_until_it_is_closed(live, page):
     kill_and_return(live, 0, 1, 2, lost=(5, 14))
     kill_and_return(live, 30_000, 2, 3, lost=(900, 1))
@@ -169,6 +172,7 @@ def test_the_banner_adds_up_the_incidents_until_it_is_closed(live, page):
     assert texts(page, "td.producer b") == ["2 lost"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("is_like_kafka", "role", "state"), [(True, "leader", "Stable"), (False, "lost", "no coordinator")]
 )
@@ -193,6 +197,7 @@ def test_a_removed_broker_is_called_removed():
     assert "not in sync" not in text
 
 
+@pytest.mark.long
 def test_a_replay_that_was_stepped_to_its_end_goes_on_when_the_replicas_move(page):
     live = LivePage(page)
     dead_broker(live)

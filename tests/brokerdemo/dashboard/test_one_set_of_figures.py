@@ -136,6 +136,7 @@ def test_a_slow_write_of_the_prober_during_the_moves_leaves_the_chart_and_the_ti
     assert log.summary()["outcome"] == "30.0 ms"
 
 
+@pytest.mark.long
 def test_an_answer_before_the_moves_is_not_known_yet_and_is_corrected_after_them(page):
     page.emulate_media(reduced_motion="reduce")
     live = LivePage(page, brokers=5)
@@ -154,6 +155,7 @@ def test_an_answer_before_the_moves_is_not_known_yet_and_is_corrected_after_them
     assert texts(page, "#predict small b") == ["✓", "✗", "✗"]
 
 
+@pytest.mark.long
 def test_moves_that_happen_while_a_replay_is_loading_are_shown(page):
     page.emulate_media(reduced_motion="reduce")
     live = LivePage(page, brokers=5)

@@ -40,6 +40,7 @@ def lost_records():
     return log
 
 
+@pytest.mark.long
 def test_the_znode_outlives_its_broker_and_then_the_leader_and_the_replica_move(page, tmp_path):
     draw(page, lost_broker(), tmp_path)
     page.keyboard.press("f")
@@ -106,6 +107,7 @@ def test_each_stage_fits_and_is_accessible(lesson, page, tmp_path):
             page.keyboard.press("f")
 
 
+@pytest.mark.long
 def test_waiting_records_are_said_to_be_at_the_broker_unless_the_producer_counts_them(page, tmp_path):
     cell = page.locator("tr", has_text="t/0").locator("td.producer")
     draw_shop(page, tmp_path)
@@ -126,6 +128,7 @@ def test_the_space_bar_controls_a_replay_and_enter_presses_the_focused_button(pa
     assert theme.inner_text() == "Theme: light"
 
 
+@pytest.mark.long
 def test_an_automatic_replay_gives_way_to_an_outage(page, tmp_path):
     def replays_by_itself():
         page.evaluate("scheduler.interrupt(); scheduler.playByItself('f1')")
@@ -193,6 +196,7 @@ def test_a_loss_is_the_headline_before_the_replay_at_its_end_and_until_its_banne
     assert live.show(60_000) == "Every partition is served."
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("partition", "logs", "note"),
     [

@@ -44,6 +44,7 @@ def test_a_dead_consumer_has_a_countdown_and_its_successor_reads_records_again(p
     assert consumer_cell(page) == ["B"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("old_owner", "cell"), [(OVERDUE, ["A", "B", "starts at 20"]), ({}, ["A", "B"])])
 def test_no_records_are_said_to_be_read_again_unless_the_old_owner_has_reported_them(old_owner, cell, page):
     live = LivePage(page)

@@ -44,6 +44,7 @@ def test_a_rolling_restart_is_replayed_by_itself_after_its_last_broker(page):
     assert texts(page, "td[data-role=leader] .hidden") == ["leader"]  # its successor serves already
 
 
+@pytest.mark.long
 def test_an_outage_during_a_restart_is_the_headline(page):
     live = LivePage(page)
     next(restart(live, 0, 1, successor=2))
@@ -52,6 +53,7 @@ def test_an_outage_during_a_restart_is_the_headline(page):
     assert live.show(30) == "6 of 6 partitions are offline."
 
 
+@pytest.mark.long
 def test_a_broker_that_stays_away_shows_when_its_replicas_will_move(page):
     live = LivePage(page)
     for _ in zip(STEPS[:3], restart(live, 0, 1, successor=2), strict=False):
@@ -60,6 +62,7 @@ def test_a_broker_that_stays_away_shows_when_its_replicas_will_move(page):
     assert head_of(page, 1) == ["restarting", "replicas move in 5 s"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("crash", [lambda log: log.inject(420, "kill", 1), lambda log: exit_broker(log, 420, 1)])
 def test_a_broker_that_dies_during_its_restart_is_dead(crash, page):
     live = LivePage(page)
@@ -77,6 +80,7 @@ def test_the_replay_of_a_kill_shows_a_restart_that_was_under_way():
     assert Recording(log.events).replay("f1")["before"]["restart 1"]["step"] == "stopping"
 
 
+@pytest.mark.long
 def test_a_broker_that_is_asked_to_stop_is_not_called_silent(page):
     live = LivePage(page)
     live.inject(0, "kill", 1, signal="TERM")
@@ -88,6 +92,7 @@ def test_a_broker_that_is_asked_to_stop_is_not_called_silent(page):
     assert page.evaluate(ARROWS) == [["handover", 1, 2]]
 
 
+@pytest.mark.long
 def test_a_saved_restart_can_be_replayed_and_each_step_fits_and_is_accessible(page, tmp_path):
     log = Log()
     list(restart(log, 0, 1, successor=2))

@@ -107,6 +107,7 @@ def test_one_client_is_cut_off(brokers):
         brokers.restart("coordination", clean=True)
 
 
+@pytest.mark.long
 @IN_RACKS
 def test_a_clients_cut_is_one_fault_and_covers_brokers_that_start_later(brokers):
     def command(line):

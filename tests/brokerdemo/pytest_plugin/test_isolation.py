@@ -253,7 +253,7 @@ def test_it(session_brokers, found, change):
 """
 
 
-@pytest.mark.processes
+@pytest.mark.long
 @pytest.mark.parametrize(
     "steps",
     [

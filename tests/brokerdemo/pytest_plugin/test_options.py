@@ -107,7 +107,7 @@ def test_kill(brokers):
 """
 
 
-@pytest.mark.processes
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("options", "signal", "is_like_kafka"),
     [

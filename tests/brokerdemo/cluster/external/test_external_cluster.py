@@ -247,7 +247,7 @@ def test_a_scenario_ends_if_a_crash_beside_its_stop_blocks_other_people(elsewher
     assert result["trouble"]["message"].endswith(ENDED_EARLY)
 
 
-@pytest.mark.processes
+@pytest.mark.long
 def test_a_test_does_not_pass_if_its_broker_was_brought_back_early(elsewhere, tmp_path):
     client, options = elsewhere
     client.call("config_set", scope="topic:demo", settings={"min.insync.replicas": "2"})

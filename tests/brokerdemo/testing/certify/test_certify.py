@@ -57,7 +57,7 @@ def test_a_careful_program_survives(careful: Path) -> None:
     assert "billing ended" in (Path(found["directory"]) / "output-second-instance.txt").read_text()
 
 
-@pytest.mark.processes
+@pytest.mark.long
 @pytest.mark.usefixtures("careful")
 def test_acks_1_is_caught_in_a_service_that_reads_and_writes() -> None:
     (service,) = (service for service in verdicts.CORPUS if str(service) == "aiokafka/acks_1")

@@ -61,7 +61,7 @@ def test_a_dropped_output_fails_the_test_with_its_record_the_last_lines_and_advi
     assert len(output.with_name("lost.ndjson").read_text().splitlines()) == dropped
 
 
-@pytest.mark.processes
+@pytest.mark.long
 def test_a_rejected_input_needs_no_output_and_the_check_gets_the_others(certify):
     answers, checked = {}, []
 
@@ -86,7 +86,7 @@ def test_the_inputs_that_come_during_a_drain_are_counted_too(certify):
     assert "never got an output" in failure(certify, "retries sheds", reads="orders", within="20s", **OUTAGE)
 
 
-@pytest.mark.processes
+@pytest.mark.long
 def test_a_late_retry_is_no_loss_without_a_feed_either(run_command):
     done = run_command("certify", f"{SHOP} invents retries", "--topic=invoices:1", "--fault=output_outage")
     assert done.returncode == 0, done.stdout
@@ -156,7 +156,7 @@ def test_a_sink_is_judged_by_its_check(certify):
     assert text.startswith("FAILED: the check failed")
 
 
-@pytest.mark.processes
+@pytest.mark.long
 def test_a_sink_has_the_inputs_of_each_fault_and_its_check_gets_their_headers(certify):
     checked = []
     result = certify(
@@ -173,7 +173,7 @@ def test_a_sink_has_the_inputs_of_each_fault_and_its_check_gets_their_headers(ce
     assert ("payments", None, b"paid 100001", {"seq": b"100001"}) in checked
 
 
-@pytest.mark.processes
+@pytest.mark.long
 def test_the_outputs_in_partitions_that_the_service_has_added_come_without_delay(certify):
     result = certify(
         f"{SHOP} adds_partitions", reads="orders", writes="invoices", faults="kill_leader", like_kafka=False

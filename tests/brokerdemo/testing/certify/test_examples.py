@@ -110,9 +110,9 @@ def test_each_example_has_a_service():
 @pytest.mark.parametrize(
     ("service", "method"),
     [
-        ("totals", "by the last value of each key"),
+        pytest.param("totals", "by the last value of each key", marks=pytest.mark.long),
         ("billing", "by the input's id in the value"),
-        ("cashier", "by id_of"),
+        pytest.param("cashier", "by id_of", marks=pytest.mark.long),
     ],
 )
 def test_an_example_passes_a_quick_fault_by_its_method(certify, service, method, capsys):

@@ -184,7 +184,13 @@ LIKE_KAFKA = ["--like-kafka", "--session-timeout", "4s", "--set", "group.initial
     ("style", "options", "code", "status"),
     [
         ("exits", ["--at", "Produce:before:kill_broker=4s"], Code.THRESHOLD, "failed"),
-        ("exits", ["--at", "Produce:before:kill_broker", *LIKE_KAFKA], Code.THRESHOLD, "failed"),
+        pytest.param(
+            "exits",
+            ["--at", "Produce:before:kill_broker", *LIKE_KAFKA],
+            Code.THRESHOLD,
+            "failed",
+            marks=pytest.mark.long,
+        ),
         pytest.param("ignores", ["--at", OUTAGE], Code.THRESHOLD, "failed", marks=pytest.mark.long),
     ],
 )

@@ -120,7 +120,7 @@ def check(seed):
     return truth
 
 
-@pytest.mark.parametrize("part", range(PARTS))
+@pytest.mark.parametrize("part", [0, *(pytest.param(part, marks=pytest.mark.long) for part in range(1, PARTS))])
 def test_no_fate_is_wrong_and_no_lossy_service_passes(part):
     seeds = range(part * SEEDS // PARTS, (part + 1) * SEEDS // PARTS)
     seen = Counter(kind for seed in seeds for kind in set(check(seed).values()))
