@@ -168,8 +168,7 @@ class Measurement:
         if self._has_readers:
             others = [reading.Disturbance(t_ns, 0) for t_ns in cluster.readers._changes_ns]
             others += [reading.Disturbance(t_ns, 0, is_repair=True) for t_ns in cluster._restarts_ns]
-            # On an external cluster, the restarts are among the faults.
-            others += await self._restarts() if cluster._restarts and not cluster.external else []
+            others += await self._restarts() if cluster._restarts else []
             await reading.note_catching_up(run, cluster, [*reading.of_faults(faults), *others])
         for group in self._groups:
             try:
