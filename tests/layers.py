@@ -5,7 +5,7 @@
 LAYERS = {
     "coordination": [
         "durations errors exception_groups faults ports process_guard properties secret tls_connection",
-        "durable_file paths wire",
+        "durable_file http_server paths wire",
         "auth closed_pipes connect_string storage text_files tree zab",
         "client processors tls",
         "__init__ server",

@@ -162,6 +162,7 @@ def test_cores_import_only_cores() -> None:
         "brokerdemo.common.listeners",
         "brokerdemo.common.plurals",
         "brokerdemo.common.process_names",
+        "brokerdemo.common.series",
         "brokerdemo.common.suggestions",
         "brokerdemo.common.topic_partition",
     )
@@ -238,7 +239,7 @@ def test_the_folders_of_the_tests_mirror_the_packages() -> None:
 
 def test_each_core_of_the_broker_has_a_shell_of_the_same_name() -> None:
     cores = {module.split(".")[3] for module in MODULES if module.startswith("brokerdemo.broker.core.")}
-    assert cores == {"controller", "coordinator", "replication"}
+    assert cores == {"controller", "coordinator", "metrics", "replication"}
     assert {f"brokerdemo.broker.{core}" for core in cores} <= MODULES.keys()
 
 

@@ -82,11 +82,12 @@ from brokerdemo.broker.znodes import Worker
 from brokerdemo.common import logs
 from brokerdemo.common.errors import Code, errno_name
 from brokerdemo.common.event_types import DiskFailed
-from brokerdemo.common.listeners import PLAINTEXT, is_loopback
+from brokerdemo.common.listeners import LOOPBACK, PLAINTEXT, is_loopback
 from coordination.durable_file import replace_file
 from coordination.exception_groups import first_leaf
 from coordination.storage.directory_lock import DirectoryLock
 from coordination.storage.errors import DirectoryLockedError, StorageError
+lazy from brokerdemo.broker.metrics import MetricsEndpoint
 
 # Replies of the coordination service pass from kazoo's thread to trio's, and a busy thread holds the GIL for CPython's
 # switch interval, 5 ms by default. On a busy machine with 2 cores, this shorter interval cuts the time to read the
@@ -227,6 +228,7 @@ class Broker:
             self._owner = owner_of(start)
             request_log = RequestLog(start.request_log, self._id, self.metadata) if start.request_log else None
             sockets = {name: await listener.bind(start.host_of(name), port) for name, port in start.ports.items()}
+            metrics_sockets = [] if start.metrics_port is None else await listener.bind(LOOPBACK, start.metrics_port)
         except OSError as error:
             return _give_up(
                 self._channel,
@@ -244,6 +246,9 @@ class Broker:
         code: int = Code.OK
         async with trio.open_nursery() as nursery:
             self._wire(data_dir, request_log, nursery)
+            for metrics_socket in metrics_sockets:
+                metrics = MetricsEndpoint(self._apis, self._is_controller, self._stop.is_set)
+                nursery.start_soon(metrics.serve, metrics_socket)
             nursery.start_soon(self._timers.run)
             nursery.start_soon(self.replicas.run)
             for name, bound in sockets.items():
@@ -445,6 +450,10 @@ class Broker:
         finally:
             self._controller_loop = None
             self._apis.session = self._topics.session = self.replicas.cleaner.session = None
+
+    def _is_controller(self) -> bool:
+        self._fence.check()  # a scrape may be the first thing that runs after a pause
+        return self._controller_loop is not None and self._controller_loop.is_active
 
     def _has_successor(self) -> bool:
         """Return True if another broker could take over. The watchdog calls this from the connection thread."""

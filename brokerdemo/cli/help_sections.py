@@ -13,7 +13,7 @@ OF_UP = {
     **BEHAVIOUR,
     **NETWORK,
     "Coordination Service": "--coordination --observers --coordination-host --connect",
-    "Measurement": "--load --log-requests --seed",
+    "Measurement": "--load --log-requests --metrics --seed",
 }
 
 

@@ -179,6 +179,7 @@ def _print_ready(wanted: UpOptions, result: UpReply, dashboard_url: str | None, 
         **{name: listed for name, listed in result.get("listeners", {}).items() if not listed.startswith(addresses)},
         "ZooKeeper": result["connect"],
         "secure": secure and f"settings for clients in {secure}",
+        "metrics": result.get("prometheus") and f"configuration for Prometheus in {result['prometheus']}",
         "data": result["data_reused"] and not wanted.data and f"kept until: {suggest('down', '--delete-data', *flag)}",
         "stop": suggest("down", *flag) if detach else "Ctrl-C (twice: kill)     d: detach, the cluster stays",
     }

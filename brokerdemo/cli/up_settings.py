@@ -28,7 +28,7 @@ lazy from coordination.text_files import TextFileError, read_settings
 OPTIONS = {option.name: option for option in up_options().values()}
 """The cluster options by name. Each can be set on the command line, in the environment or in a file."""
 _REPEATABLE = ("topic", "set")
-_NEGATABLE = ("certificates", "like-kafka")
+_NEGATABLE = ("certificates", "like-kafka", "metrics")
 _CLEARABLE = ("advertise", "racks", "unsafe")
 """The options whose empty value removes a stored one. Another empty value is probably a variable that is not set."""
 _VARIABLES = {name: "BROKERDEMO_" + name.replace("-", "_").upper() for name in OPTIONS}

@@ -52,10 +52,11 @@ from brokerdemo.common.event_types import (
     UncleanElection,
 )
 from brokerdemo.common.events import NO_FENCE
-from brokerdemo.common.listeners import ALL_ADDRESSES, LOOPBACK, PLAINTEXT, format_endpoints
+from brokerdemo.common.listeners import ALL_ADDRESSES, LOOPBACK, PLAINTEXT, Address, format_endpoints
 from brokerdemo.version import version
 from coordination.connect_string import host_and_port
 from coordination.ports import unused_ports
+lazy from brokerdemo.cluster import prometheus_files
 lazy from brokerdemo.kafka.client import admin
 
 GRACE_S = 5.0
@@ -84,6 +85,7 @@ class ClusterContext:
         self.nursery = nursery
         self.seed = options.seed if options.seed is not None else random.SystemRandom().randrange(1 << 31)
         self.rng = random.Random(self.seed)
+        self.scrape_targets = prometheus_files.ScrapeTargets(paths) if options.metrics else None
         self.rejected_settings = RejectedSettings()
         self.coordination = CoordinationClient(log)
         self.coordination_servers: list[CoordinationServer] = []
@@ -145,9 +147,20 @@ class ClusterContext:
         }
         if options.tls or options.sasl:
             broker_options["security_dir"] = os.fspath(self.paths.security_dir)
+        if options.metrics:
+            broker_options["metrics_port"] = self.new_metrics_port(prometheus_files.BROKERS, broker_id)
         broker = LocalBroker(broker_id, broker_options, directory, data_dir, self.brokers, port_place)
         self.brokers.by_id[broker_id] = broker
         return broker
+
+    def new_metrics_port(self, job: str, number: int) -> int:
+        """Choose the port of a process's /metrics, among those on which no process of the cluster is to listen."""
+        assert self.scrape_targets is not None
+        places = range(self.brokers.next_place + len(self.options.ids))
+        reserved = {port for place in places for port in self.options.ports_at(place).values()}
+        reserved.update(port for broker in self.brokers.by_id.values() for port in broker.addresses.ports)
+        reserved.update(self.ensemble.all_ports if self.ensemble else ())
+        return self.scrape_targets.add(job, number, reserved)
 
     def _addresses(self, place: int, ports: dict[str, int]) -> dict[str, Any]:
         """Return the options of a broker that say where it listens, given the port of each listener."""
@@ -168,6 +181,7 @@ class ClusterContext:
             each for broker in self.brokers.by_id.values() for each in (broker.addresses, *broker.earlier_addresses)
         )
         taken = {port for addresses in known for port in addresses.ports}
+        taken.update(self.scrape_targets.ports.values() if self.scrape_targets else ())
         unused = (port for port in unused_ports(options.host) if port not in taken)
         ports = {listener: port or next(unused) for listener, port in options.ports_at(place).items()}
         broker.earlier_addresses.append(broker.addresses)
@@ -233,11 +247,14 @@ class ClusterContext:
             racks={b.broker_id: b.options["rack"] for b in brokers.values() if b.options["rack"]},
         )
 
+    def running_addresses(self) -> list[Address]:
+        """Return the plaintext address of each broker that is neither dead nor paused."""
+        host = LOOPBACK if self.options.plaintext_host in ALL_ADDRESSES else self.options.plaintext_host
+        return [(host, broker.port) for broker in self.brokers.by_id.values() if broker.alive and not broker.paused]
+
     async def _coordinators(self, names: set[str]) -> dict[str, int]:
         """Look up the coordinator of each consumer group or transactional id. Unknown names are left out."""
-        host = LOOPBACK if self.options.plaintext_host in ALL_ADDRESSES else self.options.plaintext_host
-        brokers = [b for b in self.brokers.by_id.values() if b.alive and not b.paused]
-        async with admin.connected([(host, b.port) for b in brokers]) as client:
+        async with admin.connected(self.running_addresses()) as client:
             coordinators = {name: await client.coordinator(name) for name in names}
         return {name: broker for name, broker in coordinators.items() if broker is not None}
 
@@ -306,5 +323,7 @@ class ClusterContext:
         }
         try:
             state_dir.write_cluster_json(self.paths, content)
-        except OSError as error:  # the cluster works without it
-            print(f"cluster.json is out of date: {error}", file=sys.stderr)
+            if self.scrape_targets is not None:  # they change at the same moments
+                self.scrape_targets.write(self.brokers.by_id)
+        except OSError as error:  # the cluster works without them
+            print(f"cluster.json or the targets of Prometheus are out of date: {error}", file=sys.stderr)

@@ -292,6 +292,8 @@ class UpReply(TypedDict, closed=True):
     controller: Controller
     client_settings: str | None
     """With TLS or SASL: the path of a `client.properties` for the secure ports."""
+    prometheus: str | None
+    """With `--metrics`: the path of a `prometheus.yml` that scrapes the cluster."""
     session_timeout_ms: int
     seed: int
     data_reused: bool

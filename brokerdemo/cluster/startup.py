@@ -8,6 +8,7 @@ import datetime
 import math
 import os
 import signal
+import socket
 import sys
 import time
 from collections.abc import Awaitable, Callable
@@ -50,6 +51,7 @@ from brokerdemo.observe.model.entities import Leadership
 from brokerdemo.version import version
 from coordination.connect_string import host_and_port
 from coordination.exception_groups import first_leaf
+lazy from brokerdemo.cluster import lag_exporter, prometheus_files
 
 OFFLINE_CHECK_S = 1.0
 LEFTOVERS_END_WITHIN_S = 5.0
@@ -133,6 +135,7 @@ class Startup:
         context.log.emit(starting)
         since = context.log.last_seq
         await self._start_coordination()
+        self._start_exporter()
         if self._secure:
             advertised = options.advertised_at(0)
             names = [advertised[name][0] for name in (PLAINTEXT, options.secure_listener) if name in advertised]
@@ -242,6 +245,7 @@ class Startup:
             },
             "controller": controller.to_json(),
             "client_settings": os.fspath(security_dir / security_files.CLIENT) if self._secure else None,
+            "prometheus": os.fspath(context.paths.prometheus_config) if self._options.metrics else None,
             "session_timeout_ms": context.faults.session_timeout_ms,
             "seed": context.seed,
             "data_reused": context.data.is_reused,
@@ -289,11 +293,21 @@ class Startup:
                 name=name,
                 ensemble=ensemble,
             )
+            if self._options.metrics:
+                server.serve_metrics(self._context.new_metrics_port(prometheus_files.SERVERS, int(number or 1)))
             self._context.coordination_servers.append(server)
         async with trio.open_nursery() as nursery:
             for server in self._context.coordination_servers:
                 nursery.start_soon(server.start, self._context.nursery)
         await self._step("coordination", f"embedded, {self._context.coordination_servers[0].connect}")
+
+    def _start_exporter(self) -> None:
+        """With `--metrics`, serve the series of topics and lag, and write prometheus.yml."""
+        context = self._context
+        if context.scrape_targets is not None:
+            context.scrape_targets.write_configuration()
+            listener = socket.create_server((LOOPBACK, context.new_metrics_port(prometheus_files.EXPORTER, 1)))
+            context.nursery.start_soon(lag_exporter.serve, listener, context.running_addresses)
 
     async def _controller(self, since: int) -> Leadership:
         if self._context.embedded:

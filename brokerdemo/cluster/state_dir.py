@@ -71,6 +71,15 @@ class StateDir:
         return self.state_dir / "dashboard.json"
 
     @property
+    def prometheus_config(self) -> Path:
+        return self.state_dir / "prometheus.yml"
+
+    @property
+    def prometheus_targets(self) -> Path:
+        """The addresses and labels of the metrics endpoints, in the format of Prometheus's `file_sd_configs`."""
+        return self.state_dir / "prometheus-targets.json"
+
+    @property
     def supervisor_log(self) -> Path:
         return self.state_dir / "supervisor.log"
 

@@ -387,6 +387,9 @@ class UpOptions:
         False, _boolean, "log-requests", "", "Log client requests, which 'brokerdemo watch' needs."
     )
     """Whether brokers log client requests so that clients can be judged. It does not affect the responses."""
+    metrics: bool = _option(
+        False, _boolean, "metrics", "", "Serve Prometheus metrics with Kafka's names, and write a prometheus.yml."
+    )
     coordination_port: int | None = None
     controller: int | None = None
     """The broker to start first, so that it becomes the controller. None starts all brokers at once."""

@@ -15,17 +15,15 @@ from pathlib import Path
 from typing import Any
 
 import trio
-from hypercorn.config import Config as HttpConfig
-from hypercorn.trio import serve
 from prometheus_client import CollectorRegistry, Metric, ProcessCollector, generate_latest
 from prometheus_client.registry import Collector
 from starlette.applications import Starlette
 from starlette.requests import Request
 from starlette.responses import FileResponse, HTMLResponse, Response
 from starlette.routing import Route
-from starlette.types import ASGIApp, Message, Receive, Scope, Send
+from starlette.types import ASGIApp
 
-from coordination.exception_groups import first_leaf
+from coordination.http_server import Guard, metrics_application, serve_http
 from coordination.processors.stats import Histogram
 from coordination.properties import ConfigError, is_loopback
 from coordination.secret import Secret
@@ -36,109 +34,6 @@ from coordination.server.server_config import Config
 from coordination.server.server_log import ServerLog
 from coordination.server.server_stats import ServerStats
 from coordination.text_files import TextFileError, read_bytes, without_bom
-
-HEADERS = (
-    (b"cache-control", b"no-store"),
-    (b"content-security-policy", b"default-src 'none'; frame-ancestors 'none'"),
-    (b"x-content-type-options", b"nosniff"),
-    (b"x-frame-options", b"DENY"),
-    (b"referrer-policy", b"no-referrer"),
-)
-
-
-class Guard:
-    """ASGI middleware that protects the admin server and /metrics from web pages in an operator's browser.
-
-    ZooKeeper's admin server has no such protection.
-
-    * The Host header must be the address that received the request, localhost on a loopback address, or an allowed
-      name. This prevents DNS rebinding, where a page's own host name resolves to 127.0.0.1.
-    * Requests with an Origin header are rejected, and no response permits CORS.
-    * X-Forwarded-For and similar headers are ignored (CVE-2024-51504).
-    """
-
-    def __init__(
-        self,
-        application: ASGIApp,
-        allowed_hosts: Iterable[str] | None,
-        failed: Callable[[BaseException], None],
-    ) -> None:
-        """Wrap `application`, and call `failed` with every exception that it raises.
-
-        `allowed_hosts` lists additional names of this server, with or without a port. None allows any name.
-        """
-        self._failed = failed
-        self._application = application
-        self._any_name = allowed_hosts is None
-        self._allowed = frozenset(each.lower() for each in allowed_hosts or ())
-
-    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        if scope["type"] == "lifespan":
-            await self._application(scope, receive, send)
-            return
-        if scope["type"] != "http":
-            return  # a WebSocket; hypercorn rejects it when we return
-        rejection = self._rejection(scope)
-        if rejection:
-            status, text = rejection
-            body = text.encode()
-            headers = [(b"content-type", b"text/plain; charset=utf-8"), (b"content-length", b"%d" % len(body))]
-            await send({"type": "http.response.start", "status": status, "headers": [*headers, *HEADERS]})
-            await send({"type": "http.response.body", "body": body})
-            return
-
-        async def send_guarded(message: Message) -> None:
-            if message["type"] == "http.response.start":
-                message["headers"] = [*message.get("headers", ()), *HEADERS]
-            await send(message)
-
-        try:
-            await self._application(scope, receive, send_guarded)
-        except Exception as error:
-            self._failed(error)
-            raise
-
-    def _rejection(self, scope: Scope) -> tuple[int, str] | None:
-        headers = scope["headers"]
-        hosts = [value.decode("latin-1").lower() for name, value in headers if name.lower() == b"host"]
-        if len(hosts) != 1 or not self._is_own_host(hosts[0], scope.get("server")):
-            return 421, (
-                "The Host header does not name this server. "
-                "Use its IP address or localhost, or add the name to admin.allowedHosts "
-                "(metricsProvider.allowedHosts for metrics).\n"
-            )
-        if any(name.lower() == b"origin" for name, _ in headers):
-            return 403, "Requests from web pages (with an Origin header) are rejected.\n"
-        return None
-
-    def _is_own_host(self, host: str, server: tuple[str, int | None] | None) -> bool:
-        name, port = split_host(host)
-        if self._any_name or host in self._allowed or name in self._allowed:
-            return True
-        if server is None:
-            return False
-        server_host, server_port = server
-        if port != (80 if server_port is None else server_port):
-            return False
-        address = server_host.lower().removeprefix("::ffff:")
-        loopback = address.startswith("127.") or address == "::1"
-        return name == address or (loopback and name == "localhost")
-
-
-def split_host(host: str) -> tuple[str, int]:
-    """Split `name:port` or `[::1]:port` into name and port. The port is 80 if missing, -1 if it is not a number."""
-    if host.startswith("["):
-        name, _, rest = host[1:].partition("]")
-        port = rest.removeprefix(":")
-    else:
-        name, _, port = host.partition(":")
-    if not port:
-        return name, 80
-    return name, int(port) if port.isdecimal() and len(port) <= 5 else -1
-
-
-HEADERS_BYTES_MAX = 16 << 10
-READ_TIMEOUT_S = 30
 
 
 def start_admin_ports(
@@ -159,38 +54,16 @@ def start_admin_ports(
         def failed(error: BaseException, name: str = name) -> None:
             server_log.write("http_request_failed", name=name, what=repr(error))
 
+        def stopped(error: BaseException, name: str = name) -> None:
+            server_log.write("http_failed", name=name, what=str(error))
+
         idle_timeout_ms = IDLE_TIMEOUT_MS
         if name == "admin" and config.admin is not None:
             pages = admin_application(config.admin, stats, take_snapshot, failed)
             idle_timeout_ms = config.admin.idle_timeout_ms
         elif config.metrics is not None:
-            pages = metrics_application(config.metrics.allowed_hosts_on(host), stats, failed)
-        nursery.start_soon(serve_http, pages, listener, server_log, name, idle_timeout_ms)
-
-
-async def serve_http(
-    application: ASGIApp,
-    listener: socket.socket,
-    server_log: ServerLog,
-    name: str,
-    idle_timeout_ms: int,
-) -> None:
-    """Serve `application` until cancelled, taking ownership of `listener`.
-
-    Errors are logged and do not stop the coordination server.
-    """
-    settings = HttpConfig()
-    settings.bind = [f"fd://{listener.detach()}"]
-    settings.accesslog = settings.errorlog = None
-    settings.include_server_header = False
-    settings.h11_max_incomplete_size = HEADERS_BYTES_MAX
-    settings.keep_alive_timeout = idle_timeout_ms / 1000
-    settings.read_timeout = READ_TIMEOUT_S
-    settings.graceful_timeout = 0.0
-    try:
-        await serve(application, settings, shutdown_trigger=trio.sleep_forever)  # type: ignore[arg-type]
-    except* Exception as failures:
-        server_log.write("http_failed", name=name, what=str(first_leaf(failures)))
+            pages = _metrics_application(config.metrics.allowed_hosts_on(host), stats, failed)
+        nursery.start_soon(serve_http, pages, listener, stopped, idle_timeout_ms)
 
 
 TOKEN_LENGTH_MIN = 16
@@ -296,11 +169,10 @@ def _rejection(name: str, status: int, why: str, headers: dict[str, str] | None 
     return _json({"command": name, "error": why}, status, headers)
 
 
-CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 _QUANTILES = {server_metrics.BASIC: ("0.5",), server_metrics.ADVANCED: ("0.5", "0.9", "0.99")}
 
 
-def metrics_application(
+def _metrics_application(
     allowed_hosts: Iterable[str] | None, stats: ServerStats, failed: Callable[[BaseException], None]
 ) -> ASGIApp:
     """Return the ASGI application for /metrics, wrapped in a `Guard`.
@@ -311,10 +183,10 @@ def metrics_application(
     registry.register(_Catalogue(stats))
     ProcessCollector(registry=registry)
 
-    async def page(_: Request) -> Response:
-        return Response(exposition(registry), headers={"Content-Type": CONTENT_TYPE})
+    async def render(_headers: object) -> bytes:
+        return exposition(registry)
 
-    return Guard(Starlette(routes=[Route("/metrics", page)]), allowed_hosts, failed)
+    return metrics_application(render, allowed_hosts, failed)
 
 
 def exposition(registry: CollectorRegistry) -> bytes:

@@ -93,6 +93,11 @@ class ControllerLoop:
         self._context: ControllerContext | None = None  # set while this broker is the controller
         self.reason_to_end = "its session ended"
 
+    @property
+    def is_active(self) -> bool:
+        """True while this broker acts as the controller. A fenced one does not."""
+        return self._context is not None and not self._deposed and not self._fence.fenced
+
     async def run(self) -> None:
         """Run until cancelled. Raise `SessionExpiredError` if the session expires."""
         while True:

@@ -44,6 +44,7 @@ class _Write(NamedTuple):
     checks: tuple[coordination.Check, ...]
     set: coordination.Set
     decided_s: float
+    isr_before: tuple[int, ...]
 
 
 def _in_multis(writes: list[_Write]) -> Iterator[list[_Write]]:
@@ -102,7 +103,7 @@ class IsrWriter:
             self._nursery.start_soon(self._write_queued, self._zk)
         check = coordination.Check(znodes.topic_path(replica.topic), topic.version)
         write = coordination.Set(znodes.state_path(*replica.where), change.state.encode(), change.version)
-        self._queued.append(_Write(replica, change, (check,), write, trio.current_time()))
+        self._queued.append(_Write(replica, change, (check,), write, trio.current_time(), replica.partition.isr))
 
     async def _write_queued(self, zk: coordination.Client) -> None:
         writes, self._queued = self._queued, []
@@ -145,6 +146,8 @@ class IsrWriter:
     def _written(self, write: _Write) -> None:
         replica, state = write.replica, write.change.state
         self._manager.isr_written(replica, write.change)
+        if (counters := self._manager.counters) is not None:
+            counters.isr_write_ended(write.isr_before, state.isr, is_written=True)
         if state.leader != znodes.NO_LEADER and not write.change.keeps_isr:
             self._manager.channel.emit(
                 {
@@ -167,6 +170,8 @@ class IsrWriter:
         by_topic: dict[str, list[_Write]] = {}
         for write in writes:
             write.replica.partition.isr_not_written(write.change)
+            if (counters := self._manager.counters) is not None:
+                counters.isr_write_ended(write.isr_before, write.change.state.isr, is_written=False)
             by_topic.setdefault(write.replica.topic, []).append(write)
         for name, of_topic in by_topic.items():
             for batch in _in_multis(of_topic):

@@ -13,6 +13,7 @@ from brokerdemo.broker.replication.read_ahead import ReadAhead
 from brokerdemo.broker.storage.partition_log import PartitionLog
 from brokerdemo.broker.znodes import PartitionState, ReplicaAssignment
 from brokerdemo.common.internal_topics import INTERNAL_TOPICS
+lazy from brokerdemo.broker.core.metrics import Counters
 
 
 class FlushWaiter(NamedTuple):
@@ -70,6 +71,7 @@ class Replicas(Protocol):
     metadata: MetadataCache
     replicas: dict[tuple[str, int], Replica]
     inbound: RateLimiter
+    counters: Counters | None
 
     def limits_of(self, replica: Replica, follower: int) -> Limits: ...
 

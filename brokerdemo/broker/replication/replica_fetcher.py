@@ -419,6 +419,8 @@ class ReplicaFetcher:
         try:
             if data.records:
                 log.append_as_follower(data.records)  # type: ignore[arg-type]
+                if (counters := self._manager.counters) is not None:
+                    counters.add(replicationbytesin_total=len(data.records))
         finally:
             # The batches before a corrupt one may have been appended, and this replica may lead next.
             self._manager.copied(replica, data.high_watermark)

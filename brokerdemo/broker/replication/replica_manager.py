@@ -52,6 +52,7 @@ from brokerdemo.common.internal_topics import INTERNAL_TOPICS
 from brokerdemo.common.open_files import RESERVE_FILES, replicas_max
 from brokerdemo.kafka.api.produce import ACKS_ALL
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
+lazy from brokerdemo.broker.core.metrics import Counters
 
 CHECKPOINT_INTERVAL_S = 5.0
 # The minimum interval between checkpoints, per replica, so that writing them stays cheap with many replicas.
@@ -89,6 +90,7 @@ class ReplicaManager:
         """The throttled bytes that this broker fetches, and those that it sends to its followers."""
         self.metadata = metadata
         self.channel = channel
+        self.counters: Counters | None = None
         self.isr_writer = IsrWriter(self)
         self.cleaner = LogCleaner(self.replicas, channel)
         self.checker = LogChecker(self, self._damage_changed)
@@ -423,6 +425,9 @@ class ReplicaManager:
         from `follower_fetched` when the last follower fetches past them. With `is_batched`, the caller calls
         `answer_followers` after the last of its appends.
         """
+        if self.counters is not None:
+            records = written.last_offset - written.first_offset + 1
+            self.counters.add(replica.topic, messagesin_total=records, bytesin_total=written.size_bytes)
         self._apply_flush_settings(replica)
         replica.partition.appended(replica.log.log_end_offset, acks)
         if acknowledge is not None:

@@ -32,6 +32,7 @@ from brokerdemo.kafka.server_connection import Answer, Event, Request, ServerCon
 from coordination.errors import SessionExpiredError
 from coordination.exception_groups import first_leaf
 from coordination.faults.sockets import TcpSocket, network
+lazy from brokerdemo.broker.core.metrics import Counters
 
 ANONYMOUS = "User:ANONYMOUS"  # Kafka's principal for a client that has not authenticated
 # Reading from a client pauses while it has more than this many pending responses.
@@ -98,6 +99,8 @@ class PendingResponse:
         assert self.request is not None
         if self.intercept is None:
             frame = self.request.frame(response)
+            if (counters := self.connection.counters) is not None:
+                counters.answered(self.request.body, response)
             # This comes first, because the broker may be killed once the client has the response.
             if self.on_answer is not None and self.connection.is_open:
                 on_answer, self.on_answer = self.on_answer, None
@@ -154,6 +157,7 @@ class Apis(Protocol):
     client_notices: ClientNotices
     client_ids: dict[object, str | None]
     request_log: RequestLog | None
+    counters: Counters | None
 
 
 class Connection:
@@ -175,6 +179,7 @@ class Connection:
         self.principal = ANONYMOUS
         """The user as whom the client has authenticated, in the form `User:NAME`."""
         self._apis = apis
+        self.counters = apis.counters
         self._protocol = protocol
         self._nursery = nursery
         self._pending_responses: deque[PendingResponse] = deque()

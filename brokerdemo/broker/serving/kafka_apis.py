@@ -34,6 +34,7 @@ from brokerdemo.broker.znodes import CONFIG_CLUSTER
 from brokerdemo.kafka.api.metadata import LeaderIdAndEpoch, NodeEndpoint
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.server_connection import Features
+lazy from brokerdemo.broker.core.metrics import Counters
 
 ELECTION_WAIT_S = 0.5  # how long a request waits for the replacement of a dead leader
 KNOWN_WITHIN_S = 0.5  # how long a request waits for a starting or fenced broker to get current metadata
@@ -95,6 +96,7 @@ class KafkaApis:
     broker_requests: BrokerRequests
     timers: Timers
     request_log: RequestLog | None = None
+    counters: Counters | None = None
     session: coordination.Client | None = None
     producer_ids: ProducerIds = field(default_factory=ProducerIds)
     rejected: RejectedBatches = field(default_factory=partial(RejectedBatches, monotonic_ms))
@@ -107,6 +109,8 @@ class KafkaApis:
     client_notices: ClientNotices = field(init=False)
     client_ids: dict[object, str | None] = field(init=False, default_factory=dict)
     """The client id of each open connection."""
+    connections: dict[str, Collection[object]] = field(init=False, default_factory=dict)
+    """The open connections of each listener."""
 
     def __post_init__(self) -> None:
         self.may_serve = self.replica_manager.may_serve

@@ -67,6 +67,7 @@ def port_of(listeners: list[socket.socket]) -> int:
 async def serve(name: str, sockets: list[socket.socket], apis: KafkaApis, security: Security | None = None) -> None:
     """Accept the connections of one listener until cancelled, then close them. Pass `security` for the secure port."""
     connections: set[Connection] = set()
+    apis.connections[name] = connections
 
     async def run(client: TcpSocket, address: str) -> None:
         if security is None:

@@ -50,6 +50,7 @@ class StartSettings:
         fences: If False, the broker keeps serving when cut off from the coordination service, which loses records.
         kafka_version: The major version of Apache Kafka whose defaults the dynamic settings have.
         like_kafka: Whether the dynamic settings have the defaults of `--like-kafka`, and the shortcuts are off.
+        metrics_port: The port of /metrics on loopback. With None, the broker counts nothing.
     """
 
     broker_id: int
@@ -71,6 +72,7 @@ class StartSettings:
     fences: bool = True
     kafka_version: int = 3
     like_kafka: bool = False
+    metrics_port: int | None = None
 
     def __post_init__(self) -> None:
         if self.broker_id < 0:

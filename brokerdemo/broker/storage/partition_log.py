@@ -93,6 +93,7 @@ class Appended(NamedTuple):
     last_offset: int
     duplicate: bool
     max_timestamp_ms: int
+    size_bytes: int
 
 
 class Flush(NamedTuple):
@@ -225,7 +226,7 @@ class PartitionLog:
         header = check_produced(batch, self.settings)
         duplicate = self.producers.check(header)
         if duplicate is not None:
-            return Appended(duplicate.first_offset, duplicate.last_offset, True, duplicate.max_timestamp_ms)
+            return Appended(duplicate.first_offset, duplicate.last_offset, True, duplicate.max_timestamp_ms, len(batch))
         configured = as_configured(header, batch, self.settings, now_ms)
         return self._append(header if configured is batch else read_header(configured), configured, leader_epoch)
 
@@ -257,7 +258,7 @@ class PartitionLog:
         self.leader_epochs.assign(leader_epoch, first_offset)
         stored = BatchHeader._make((first_offset, header.batch_length, leader_epoch, *header[3:]))
         self._write(stored_as(header, batch, first_offset, leader_epoch), len(batch), [(stored, marker)])
-        return Appended(first_offset, stored.last_offset, False, stored.max_timestamp_ms)
+        return Appended(first_offset, stored.last_offset, False, stored.max_timestamp_ms, len(batch))
 
     def append_as_follower(self, fetched: memoryview) -> None:
         """Append the batches of a fetch response unchanged, ignoring a trailing partial batch.

@@ -42,6 +42,7 @@ QUORUM_PORTS, ELECTION_PORTS = 100, 200
 """The offsets from a member's client port to its quorum port and its election port."""
 TICK_MS, SYNC_TICKS, INIT_TICKS = 100, 10, 100
 """With these limits the ensemble drops a hung member after one second, before the brokers' sessions expire."""
+METRICS_PROVIDER = "org.apache.zookeeper.metrics.prometheus.PrometheusMetricsProvider"
 READY_WITHIN_S = 10
 EXIT_STORAGE, EXIT_PORT = 5, 6
 """The exit codes of `coordination serve` for a failed write and for a port that is in use."""
@@ -183,6 +184,7 @@ class CoordinationServer(Process):
         self.damage = ""
         """What the server has logged about its damaged data, if that has ended its last start."""
         self._loses_disk = False
+        self._further_arguments: list[str] = []
         if ensemble is not None:
             ensemble.servers.append(self)
 
@@ -250,6 +252,13 @@ class CoordinationServer(Process):
             "all",
         ]
 
+    def serve_metrics(self, port: int) -> None:
+        """Make each process of this server serve /metrics on this port of loopback."""
+        settings = {"className": METRICS_PROVIDER, "httpHost": LOOPBACK, "httpPort": port}
+        file = self._log.with_suffix(".properties")
+        file.write_text("".join(f"metricsProvider.{key}={value}\n" for key, value in settings.items()))
+        self._further_arguments = ["--props", os.fspath(file)]
+
     async def start(self, nursery: Background, *, again: bool = False, within_s: float = READY_WITHIN_S) -> None:
         """Start the server unless it is running, and wait until it accepts clients.
 
@@ -265,7 +274,7 @@ class CoordinationServer(Process):
         began_ns = time.monotonic_ns()
         self._data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
         self._prepare_data(again=again)
-        options = {"argv": self.argv()}
+        options = {"argv": self.argv() + self._further_arguments}
         ready_read, ready_write = os.pipe()
         try:
             child = await self._brokers.forks.fork("coordination", self.name, options, ready_write, self._log)

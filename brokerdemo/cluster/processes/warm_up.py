@@ -6,9 +6,11 @@ The children work without it, only more slowly: a broker compiled for a fifth of
 import codecs
 import gc
 import importlib
+import shlex
 import sys
 from typing import Any
 
+from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.kafka import api, message_codec
 from brokerdemo.kafka.api import fetch, list_offsets, metadata, produce, transactions
 from brokerdemo.version import version
@@ -31,6 +33,17 @@ def run() -> None:
     codecs.lookup("idna")  # for `getaddrinfo`
     _compile_codecs()
     _compile_constructors()
+
+
+def import_metrics() -> None:
+    """Import what `--metrics` needs, so that it delays no restart. Raise ClusterError if a library is missing."""
+    try:
+        for name in ("common.metrics_server", "broker.metrics"):
+            importlib.import_module(f"brokerdemo.{name}")
+    except ModuleNotFoundError as error:
+        why = "it is in the extra `metrics`, which is not installed"
+        do = f"{shlex.quote(sys.executable)} -m pip install prometheus-client starlette 'hypercorn[trio]'"
+        raise ClusterError(Code.ENVIRONMENT, f"--metrics needs {error.name}", why, do) from None
 
 
 def _compile_codecs() -> None:

@@ -102,6 +102,9 @@ def run(from_launcher: int, to_launcher: int, loaded: dict[str, int]) -> int:
             os.environ[name] = value
     place = state_dir.layout(asked["options"]["name"])  # the launcher has checked the name
     try:
+        if asked["options"]["metrics"]:
+            with _importing():
+                warm_up.import_metrics()
         place.prepare()
         log = os.open(place.supervisor_log, os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, 0o600)
     except (ClusterError, OSError) as error:

@@ -354,11 +354,13 @@ class AdminClient:
 
         return await self._retrying(ask)
 
-    async def available_offsets(self, timestamps: Mapping[PartitionKey, int]) -> dict[PartitionKey, int | Unavailable]:
+    async def available_offsets(
+        self, timestamps: Mapping[PartitionKey, int], patience_s: float = SOON_S
+    ) -> dict[PartitionKey, int | Unavailable]:
         """Return offsets as `offsets` does, but retry only briefly, and then return a partial result."""
-        until_s = trio.current_time() + SOON_S
+        until_s = trio.current_time() + patience_s
         while True:
-            is_last = trio.current_time() > until_s
+            is_last = trio.current_time() >= until_s
             offsets = await self._retrying(partial(self._list_offsets, timestamps))
             if is_last or not any(isinstance(offset, Unavailable) for offset in offsets.values()):
                 return offsets

@@ -316,6 +316,7 @@ def test_a_missing_extra_is_named_in_the_error(
 ) -> None:
     options, _ = started(tmp_path)
     monkeypatch.delitem(sys.modules, admin_server.__name__)
+    monkeypatch.delitem(sys.modules, "coordination.http_server")
     monkeypatch.setitem(sys.modules, "hypercorn.config", None)
     assert main(["serve", "--port", "0", "--in-memory", *options]) == 2
     error = capsys.readouterr().err

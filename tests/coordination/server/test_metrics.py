@@ -11,8 +11,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from coordination.http_server import split_host
 from coordination.processors.stats import Histogram
-from coordination.server.admin_server import split_host
 from coordination.server.group_commit import LogWriter
 from coordination.storage import MemoryLog
 from coordination.testing import apache

@@ -254,6 +254,8 @@ class _Produce:
             self._pending.answer(self._response)
             return
         self._count(self._response)
+        if (counters := self._apis.counters) is not None:
+            counters.answered(self._body, self._response)
         if any(answer.error_code for answer in self._partitions):
             # With acks=0, closing the connection is the only way to make the producer refresh its metadata.
             self._pending.disconnect("a produce request with acks=0 failed")

@@ -74,7 +74,7 @@ async def test_small_responses_share_a_send_up_to_a_truncated_slice(
 ) -> None:
     (tmp_path / "log").write_bytes(stored)
     records = LogSlice(LogFile(os.open(tmp_path / "log", os.O_RDONLY)), 0, len(b"records"))
-    sent, apis = cast("Any", Sent()), cast("Any", SimpleNamespace(channel=Mock(), client_notices=Mock()))
+    sent, apis = cast("Any", Sent()), cast("Any", SimpleNamespace(counters=None, channel=Mock(), client_notices=Mock()))
     sent.send_file = lambda fd, position, length: len(os.pread(fd, length, position))
     connection = Connection(sent, "127.0.0.1:1", apis, ServerConnection(SERVED), nursery)
     first, second = connection._begin_response(None), connection._begin_response(None)
@@ -86,7 +86,7 @@ async def test_small_responses_share_a_send_up_to_a_truncated_slice(
 
 def leaves_late(api: Api[Any, Any], version: int, response: Any, nursery: trio.Nursery) -> bool:
     sent = Sent()
-    protocol, apis = ServerConnection(SERVED), cast("Any", None)
+    protocol, apis = ServerConnection(SERVED), Mock()
     connection = Connection(cast("Any", sent), "127.0.0.1:1", apis, protocol, nursery)
     request = Request(api, version, 7, None, None)
     connection._begin_response(request).answer(response)
@@ -97,7 +97,7 @@ def leaves_late(api: Api[Any, Any], version: int, response: Any, nursery: trio.N
 async def test_other_tasks_run_between_the_slow_requests_of_one_read(nursery: trio.Nursery, monkeypatch) -> None:
     served = []
     monkeypatch.setattr("brokerdemo.broker.serving.connection.monotonic", lambda: 0.2 * len(served))
-    connection = Connection(None, "127.0.0.1:1", None, ServerConnection(SERVED), nursery)
+    connection = Connection(None, "127.0.0.1:1", Mock(), ServerConnection(SERVED), nursery)
     connection._wait_readable, connection._serve = trio.lowlevel.checkpoint, served.extend
     connection._receive = lambda: ["request"] * 100
     nursery.start_soon(connection._read)
