@@ -20,7 +20,7 @@ from brokerdemo.cluster.operations import topics
 from brokerdemo.cluster.operations.base import Operations
 from brokerdemo.cluster.prober.producer import CHECK_WITHIN_MS
 from brokerdemo.cluster.prober.readers import ReadersReply
-from brokerdemo.cluster.processes.prober import TOPIC, TOPIC_CONFIG
+from brokerdemo.cluster.processes.prober import TOPIC
 from brokerdemo.cluster.replies import AcksReply, LoadReply
 from brokerdemo.cluster.waiting import Timeout
 from brokerdemo.common.errors import ClusterError, Code
@@ -28,6 +28,10 @@ from brokerdemo.common.event_types import BrokerRegistered, FirstAck, IsrChanged
 from brokerdemo.observe.model.entities import Partition
 
 LAST_CHECK_WITHIN_MS = 1_000
+SEGMENT_BYTES = 2**20  # Kafka 4 allows no smaller segments
+RECORD_BYTES = 120  # at most, with the header of its batch
+KEPT_S = 120
+"""How long the prober's topic keeps a record at least, so that readers which have stalled still find it."""
 
 
 async def change(context: ClusterContext, rate_per_s: int, topic: str = TOPIC) -> None:
@@ -40,7 +44,7 @@ async def change(context: ClusterContext, rate_per_s: int, topic: str = TOPIC) -
         if not rate_per_s:
             await context.prober.stop()
             return
-        partitions = await (_ensure_topic(context) if topic == TOPIC else _partitions_of(context, topic))
+        partitions = await (_ensure_topic(context, rate_per_s) if topic == TOPIC else _partitions_of(context, topic))
         if context.prober.child is None:
             context.nursery.start_soon(_spread_leaders, context)
         await context.prober.start(topic, partitions, rate_per_s, context.nursery)
@@ -48,11 +52,13 @@ async def change(context: ClusterContext, rate_per_s: int, topic: str = TOPIC) -
         context.write_cluster_json()
 
 
-async def _ensure_topic(context: ClusterContext) -> int:
+async def _ensure_topic(context: ClusterContext, rate_per_s: int) -> int:
     brokers = len(context.brokers.by_id)
+    kept_bytes = max(SEGMENT_BYTES, int(rate_per_s * KEPT_S * RECORD_BYTES / brokers))
+    config = {"segment.bytes": str(SEGMENT_BYTES), "retention.bytes": str(kept_bytes)}
     try:
         grows_to = 0 if context.embedded else 3  # the brokers of other hosts may join later
-        await topics.create(context, TOPIC, brokers, min(3, brokers), TOPIC_CONFIG, grows_to)
+        await topics.create(context, TOPIC, brokers, min(3, brokers), config, grows_to)
     except ClusterError as error:
         if error.code != Code.CONFLICT:
             raise

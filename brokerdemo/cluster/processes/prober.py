@@ -26,8 +26,6 @@ from brokerdemo.common.internal_topics import PROBER_TOPIC
 from brokerdemo.common.listeners import PLAINTEXT
 
 TOPIC = PROBER_TOPIC
-TOPIC_CONFIG = {"segment.bytes": "1048576", "retention.bytes": "1048576"}
-"""The settings of the prober's topic. They limit each replica to about 2 MiB. Kafka 4 allows no smaller segments."""
 AFTER_FAULT_WITHIN_MS = 1_000
 """The timeout of the check after a fault. It is short, because `kill` must not wait for offline partitions."""
 RESTART_AFTER_S = 0.2
