@@ -232,7 +232,7 @@ class ClusterObserver:
         async def missing() -> list[str]:
             return [] if await evaluate(holds, await self.refresh()) else [what]
 
-        await self._waiter.view(missing, since=self._since, within_ms=self._timeout_ms(within))
+        await self._waiter.view(missing, since=self._since, within_ms=self._timeout_ms(within), what=what)
 
     async def event(self, /, name: str, *, within: str = WITHIN, since: int | None = None, **fields: Any) -> Event:
         """Wait for a matching event, and return it.

@@ -192,13 +192,16 @@ class Waiter:
             await self._client.call(verbs.events(since=since), lambda answer: seen.append(answer["event"]))
         return list(seen)
 
-    async def view(self, look: Look, *, since: int, within_ms: float, obstacles: Obstacles | None = None) -> None:
+    async def view(
+        self, look: Look, *, since: int, within_ms: float, what: str = "", obstacles: Obstacles | None = None
+    ) -> None:
         """Wait until `look` returns no unmet conditions. It is called at the start, after new events, and periodically.
 
-        Earlier events, back to sequence number `since`, are only collected for the message of `NotInTime`.
+        Earlier events, back to sequence number `since`, are only collected for the message of `NotInTime`. If the time is
+        up before the first look has ended, that message names `what`, or else the result of one more look.
         """
         seen: deque[Event] = deque(maxlen=EVENTS_SHOWN)
-        missing: list[str] = []
+        missing = [what] if what else []
         with trio.move_on_after(within_ms / 1000) as timeout:
             while True:
                 looked_at = await self.last_seq()
@@ -216,6 +219,8 @@ class Waiter:
                             since = event.get("seq", since)
                             if since > looked_at:
                                 break
+        with trio.move_on_after(LATEST_WITHIN_S), suppress(ClusterError):
+            missing = missing or await look()
         raise (obstacles.error if obstacles else NotInTime)("; ".join(missing) or "an answer", within_ms, list(seen))
 
 
