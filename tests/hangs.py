@@ -25,7 +25,8 @@ from tests.subprocess_hooks import stack_dump
 HANG_S = 20
 """A timeout or a failure after less time is not treated as a hang."""
 RESPONSE_S = 3
-"""How long a process gets to write its stacks."""
+"""How long a process that is blocked gets to write its stacks. One that is running gets `BUSY_RESPONSE_S`."""
+BUSY_RESPONSE_S = 20
 REPORT_S = 60
 """How long pytest-timeout gets to report a hang."""
 
@@ -114,6 +115,11 @@ def _append_stacks(process, path, file):
     if str(path) not in open_files.values():
         return
     process.send_signal(stack_dump.SIGNAL)
-    deadline = time.monotonic() + RESPONSE_S
-    while not path.read_bytes().endswith(stack_dump.END.encode()) and time.monotonic() < deadline:
+    asked_s = ran_s = time.monotonic()
+    while not path.read_bytes().endswith(stack_dump.END.encode()):
+        now_s = time.monotonic()
+        if process.status() != psutil.STATUS_SLEEPING:
+            ran_s = now_s
+        if now_s - ran_s > RESPONSE_S or now_s - asked_s > BUSY_RESPONSE_S:
+            return
         time.sleep(0.01)

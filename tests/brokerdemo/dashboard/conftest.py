@@ -14,6 +14,8 @@ import pytest
 
 from brokerdemo.cluster.control_socket.client import ControlClient
 
+PATIENCE_MS = 50_000
+
 
 @pytest.fixture(scope="module")
 def browser(starts_processes: None) -> Iterator[Any]:
@@ -21,7 +23,7 @@ def browser(starts_processes: None) -> Iterator[Any]:
     chromium = shutil.which("chromium")
     if chromium is None:
         pytest.skip("the dashboard needs a browser: apt install chromium")
-    playwright.expect.set_options(timeout=50_000)
+    playwright.expect.set_options(timeout=PATIENCE_MS)
     options = ["--no-sandbox"] if os.getuid() == 0 else []
     with playwright.sync_playwright() as running:
         with running.chromium.launch(executable_path=chromium, args=options) as default:
@@ -46,6 +48,7 @@ def option_without_unused_renderers(default: Any) -> str:
 def page(browser: Any) -> Iterator[Any]:
     """Yield a browser page. The test fails if a script raises an error or a request leaves this machine."""
     context = browser.new_context(bypass_csp=True)  # axe needs this; the requests are checked below instead
+    context.set_default_timeout(PATIENCE_MS)
     page = context.new_page()
     wrong: list[str] = []
     page.on("pageerror", lambda error: wrong.append(str(error)))

@@ -77,8 +77,9 @@ def test_the_browser_is_started_with_a_link_that_gives_control_once(dashboard: D
     link, token = (tmp_path / "link").read_text(), urlsplit(dashboard.url).fragment.removeprefix("t=")
     assert token not in link
     page.goto(link, wait_until="commit")
-    page.get_by_role("button", name="Kill broker 2").wait_for()
+    page.wait_for_function("() => typeof live !== 'undefined' && live.token")  # the page loads a second time
     assert page.evaluate("live.token") == token
+    page.get_by_role("button", name="Kill broker 2").wait_for()
     with closing(http.client.HTTPConnection(urlsplit(link).netloc, timeout=50)) as connection:
         connection.request("POST", "/token", headers={"X-Brokerdemo-Ticket": link.partition("#once=")[2]})
         assert connection.getresponse().status == 403
