@@ -197,8 +197,8 @@ class Waiter:
     ) -> None:
         """Wait until `look` returns no unmet conditions. It is called at the start, after new events, and periodically.
 
-        Earlier events, back to sequence number `since`, are only collected for the message of `NotInTime`. If the time is
-        up before the first look has ended, that message names `what`, or else the result of one more look.
+        Earlier events, back to sequence number `since`, are only collected for the message of `NotInTime`. If the time
+        is up before the first look has ended, that message names `what`, or else the result of one more look.
         """
         seen: deque[Event] = deque(maxlen=EVENTS_SHOWN)
         missing = [what] if what else []
