@@ -144,7 +144,7 @@ async def run(function: Callable[..., Any], check: ModuleType, hosts: str, ask: 
 
 
 def describe(error: BaseException, file: str = "") -> str:
-    """Return a text such as `NameError: name 'x' is not defined (lock.py, line 7)`, with advice on common mistakes."""
+    """Return a text such as `NameError: name 'x' is not defined (lock.py, line 7)`."""
     error = first_leaf(error)
     if isinstance(error, Unfinished):
         return str(error)
@@ -152,21 +152,10 @@ def describe(error: BaseException, file: str = "") -> str:
         return f"it has printed more than {OUTPUT_BYTES_MAX >> 20} MB"
     lines = [at.lineno for at in traceback.extract_tb(error.__traceback__) if at.filename == file]
     where = f" ({os.path.basename(file)}, line {lines[-1]})" if lines and not isinstance(error, SyntaxError) else ""
-    advice = next((f". {text}" for pattern, text in _ADVICE.items() if re.search(pattern, str(error))), "")
-    return f"{type(error).__name__}: {str(error)[:ERROR_CHARACTERS_MAX]}{where}{advice}"
+    return f"{type(error).__name__}: {str(error)[:ERROR_CHARACTERS_MAX]}{where}"
 
 
 _MISSING_AWAIT = "Without `await`, a call of an async function does nothing and returns a coroutine, not the result."
-_ADVICE = {
-    r"event loop|unrecognized yield message|asyncio": (
-        "This program runs under trio, and the functions of asyncio do not work there. "
-        "Use `import trio` and, for example, `await trio.sleep(0.1)`."
-    ),
-    r"coroutine": f"An `await` is missing in this line or before it. {_MISSING_AWAIT}",
-    r"can't be used in 'await'|can't be awaited": "This is an ordinary call: remove the `await` before it.",
-    r"'await' outside|'async (with|for)' outside": "A function that uses `await` has to begin with `async def`.",
-}
-"""Advice for beginners, keyed by a regular expression that matches an error message."""
 
 
 def report_missing_awaits(ask: Ask, file: str) -> None:

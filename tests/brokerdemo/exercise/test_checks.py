@@ -295,8 +295,6 @@ def test_a_long_line_of_output_is_cut_and_a_missing_await_is_explained(run: Run,
         ("def exclusively(zk, buy):\n    pass\n", "has to begin with `async def`"),
         ("async def exclusive(zk, buy):\n    pass\n", "lock.py has no function `exclusively`"),
         ("async def exclusively(zk, buy):\n    by()\n", "name 'by' is not defined (lock.py, line 2)"),
-        ("import asyncio\nasync def exclusively(zk, buy):\n    await asyncio.sleep(1)\n", "`await trio.sleep(0.1)`"),
-        ("async def exclusively(zk, buy):\n    await print()\n", "remove the `await`"),
         ("async def exclusively(zk, buy)\n", "expected ':' (lock.py, line 1)"),
     ],
 )
