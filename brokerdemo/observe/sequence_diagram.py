@@ -11,15 +11,13 @@ of their numbers. Time runs downwards, one message per row.
 import base64
 import string
 import textwrap
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from enum import Enum, auto
 from html import escape
 
 from brokerdemo.common.visible_text import visible_line
-from brokerdemo.observe.waterfall import cut
-
-type Paint = Callable[[str, str], str]
+from brokerdemo.observe.waterfall import Paint, cut, unpainted
 
 
 class Kind(Enum):
@@ -67,7 +65,7 @@ _TEXT_MIN = 15
 
 
 def render(
-    messages: Sequence[Message], *, width: int = 100, paint: Paint = lambda text, role: text, unicode: bool = True
+    messages: Sequence[Message], *, width: int = 100, paint: Paint = unpainted, unicode: bool = True
 ) -> list[str]:
     """Return the diagram as lines. The arrows are on the left, and the text of each message is beside its arrow."""
     names = _participants(messages)

@@ -30,11 +30,11 @@ _ROLES = {
 }
 
 
-def _plain(text: str, role: str) -> str:
+def unpainted(text: str, role: str) -> str:
     return text
 
 
-def render(timeline: Timeline, *, width: int = 100, paint: Paint = _plain, unicode: bool = True) -> list[str]:
+def render(timeline: Timeline, *, width: int = 100, paint: Paint = unpainted, unicode: bool = True) -> list[str]:
     """Render a timeline as lines of text. They fit into `width` columns, which must be at least 80."""
     tag = timeline.tag
     headline = cut(timeline.headline, width - len(tag) - len(MARGIN), unicode)
@@ -59,7 +59,7 @@ def _said(result: Statement) -> str:
     return say(result, most=5) if isinstance(result, PartitionsOut | RecordsLost) else say(result)
 
 
-def render_lines(lines: Sequence[Line], width: int, paint: Paint = _plain) -> Iterator[str]:
+def render_lines(lines: Sequence[Line], width: int, paint: Paint = unpainted) -> Iterator[str]:
     """Render a list of changes in three columns: the time, the id of a fault that begins, and the change."""
     fault_w = max((len(line.fault) for line in lines), default=0)
     for stamp, fault, text in lines:

@@ -15,7 +15,8 @@ from brokerdemo.common.visible_text import visible_line, visible_lines
 from brokerdemo.kafka.request_faults import KAFKA_OUTAGE_MS
 from brokerdemo.observe import sequence_diagram
 from brokerdemo.observe.junit import Case, junit_xml
-from brokerdemo.observe.sequence_diagram import Paint, Section
+from brokerdemo.observe.sequence_diagram import Section
+from brokerdemo.observe.waterfall import Paint, unpainted
 from brokerdemo.testing.explore.exploration import Exploration
 from brokerdemo.testing.explore.reports.description import Description
 from brokerdemo.testing.explore.reports.failure_details import RECORDS_NAMED
@@ -41,10 +42,6 @@ _SYMPTOMS = {
 }
 """The words of the verdict for each of `Evidence.failures`, most serious first."""
 _ROLES = {"survived": "good", "passed": "good", "FAILED": "bad"}
-
-
-def _plain(text: str, role: str) -> str:
-    return text
 
 
 def opening(exploration: Exploration) -> str:
@@ -118,7 +115,7 @@ def _counts(exploration: Exploration) -> str:
     return f"{inputs}, {clean.inputs_with_output} with an output"
 
 
-def row(exploration: Exploration, outcome: Outcome[Description], paint: Paint = _plain) -> str:
+def row(exploration: Exploration, outcome: Outcome[Description], paint: Paint = unpainted) -> str:
     """Format a fault point and its outcome as one table row. A surviving point of `--at` shows its number of runs."""
     point, label = exploration.row(outcome)
     remark = outcome.run.symptoms
@@ -138,7 +135,7 @@ def summary(exploration: Exploration) -> str:
     return f"{plural(len(exploration.points), 'point')}: {', '.join(parts)} ({runs})"
 
 
-def conclusion(exploration: Exploration, paint: Paint = _plain) -> list[str]:
+def conclusion(exploration: Exploration, paint: Paint = unpainted) -> list[str]:
     """Return the report's closing lines: the comparison that was used, what was not tried, and the verdict."""
     return [
         *_on_causes(exploration),
