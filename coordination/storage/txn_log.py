@@ -415,9 +415,6 @@ class MemoryLog:
     def __init__(self) -> None:
         self.last_zxid = 0
 
-    def read(self, after_zxid: int = 0) -> Iterator[tuple[int, bytes]]:
-        return iter(())
-
     def append(self, payloads: Sequence[bytes]) -> None:
         for payload in payloads:
             (zxid,) = ZXID.unpack_from(payload)
@@ -425,12 +422,6 @@ class MemoryLog:
             self.last_zxid = zxid
 
     def sync(self) -> None:
-        pass
-
-    def truncate(self, after_zxid: int) -> None:
-        self.last_zxid = min(self.last_zxid, after_zxid)
-
-    def close(self) -> None:
         pass
 
 

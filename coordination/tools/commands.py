@@ -16,7 +16,7 @@ from argparse import Namespace
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from importlib import import_module
 from itertools import chain
-from typing import Any, NoReturn, TextIO
+from typing import Any, NoReturn
 lazy import ssl
 
 from coordination.durations import parse_ms
@@ -228,11 +228,6 @@ def context_of_file(path: str) -> ssl.SSLContext | None:
 
 def run(name: str, argv: list[str]) -> int:
     """Run a command of `COMMANDS` and return its exit code."""
-    # A stream is None if the caller has closed it (`>&-`).
-    out: TextIO | None = sys.stdout
-    err: TextIO | None = sys.stderr
-    sys.stdout = out or open(os.devnull, "w")  # noqa: SIM115
-    sys.stderr = err or open(os.devnull, "w")  # noqa: SIM115
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper):
             stream.reconfigure(errors="backslashreplace")  # for a terminal that cannot show a character
