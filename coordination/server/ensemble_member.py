@@ -40,8 +40,7 @@ from coordination.server.snapshots_and_recovery import (
     snapshot_for_learner,
 )
 from coordination.server.tls_socket import MemberTls
-from coordination.storage import TxnSnapLog
-from coordination.storage.txn_snap_log import ACCEPTED_EPOCH, CURRENT_EPOCH, write_epoch
+from coordination.storage.txn_snap_log import ACCEPTED_EPOCH, CURRENT_EPOCH, TxnSnapLog, write_epoch
 from coordination.text_files import TextFileError
 from coordination.tree.data_tree import CONFIG_PATH
 from coordination.wire import opcodes

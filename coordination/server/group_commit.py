@@ -30,7 +30,7 @@ from coordination.processors.connection import Connection
 from coordination.processors.stats import Histogram
 from coordination.server.client_port import ClientPort
 from coordination.server.storage_config import SLOW_SYNC_MS
-from coordination.storage import TransactionLog
+from coordination.storage.txn_log import TransactionLog
 
 TO_THREAD_ABOVE_US = 3000.0
 """The average sync time above which syncs always move to the writer thread."""

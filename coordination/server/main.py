@@ -47,7 +47,9 @@ from coordination.server.snapshots_and_recovery import (
     tune_collector,
 )
 from coordination.server.start_checks import check_start, ports_of
-from coordination.storage import DataDamagedError, LogWriteError, MemoryLog, StorageError, TxnSnapLog
+from coordination.storage.errors import DataDamagedError, LogWriteError, StorageError
+from coordination.storage.txn_log import MemoryLog
+from coordination.storage.txn_snap_log import TxnSnapLog
 from coordination.zab.learner_handler import CommittedLog
 from coordination.zab.membership import Address
 lazy from coordination.server.admin_server import start_admin_ports

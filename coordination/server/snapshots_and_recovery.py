@@ -21,18 +21,18 @@ from coordination.server.group_commit import LogWriter
 from coordination.server.server_config import Config
 from coordination.server.server_log import ServerLog
 from coordination.server.server_stats import StorageStats
-from coordination.storage import DataDamagedError, SnapshotWriter, StorageError, TxnSnapLog
-from coordination.storage.errors import repair_command
+from coordination.storage.errors import DataDamagedError, StorageError, repair_command
 from coordination.storage.purge import purge
 from coordination.storage.snapshot import (
     END_OF_NODES,
     HEADER_BYTES,
     OPEN_ACL_ID,
+    SnapshotWriter,
     encode_head,
     encode_nodes,
     snapshot_files,
 )
-from coordination.storage.txn_snap_log import ACCEPTED_EPOCH, CURRENT_EPOCH, read_epoch, write_epoch
+from coordination.storage.txn_snap_log import ACCEPTED_EPOCH, CURRENT_EPOCH, TxnSnapLog, read_epoch, write_epoch
 from coordination.zab.packets import SIGNATURE
 
 

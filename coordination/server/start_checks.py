@@ -17,8 +17,8 @@ from coordination.server.member_ports import address_hint, listen_host
 from coordination.server.server_config import Config
 from coordination.server.server_log import ServerLog
 from coordination.server.tls_socket import load_member_certificates
-from coordination.storage import StorageError
 from coordination.storage.directory_lock import LOCK_FILE
+from coordination.storage.errors import StorageError
 from coordination.storage.txn_log import VERSION_DIRECTORY
 from coordination.storage.txn_snap_log import ACCEPTED_EPOCH, CURRENT_EPOCH, check_file_names, read_epoch
 

@@ -13,7 +13,8 @@ import pytest
 
 from coordination.processors.context import Settings
 from coordination.processors.pipeline import Pipeline
-from coordination.storage import TxnLog, TxnSnapLog
+from coordination.storage.txn_log import TxnLog
+from coordination.storage.txn_snap_log import TxnSnapLog
 from coordination.testing import apache, server
 from coordination.tree.txn import decode_entry
 

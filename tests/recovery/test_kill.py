@@ -22,7 +22,7 @@ from pathlib import Path
 
 import pytest
 
-from coordination.storage import TxnSnapLog
+from coordination.storage.txn_snap_log import TxnSnapLog
 from coordination.testing.raw_client import create
 from coordination.tree import txn
 from coordination.tree.data_tree import DataTree

@@ -11,7 +11,7 @@ from brokerdemo.broker.storage.partition_log import PartitionLog
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.record_batch import Record, build
 from coordination.faults import disk
-from coordination.storage import LogWriteError
+from coordination.storage.errors import LogWriteError
 from coordination.storage.txn_log import TxnLog
 
 

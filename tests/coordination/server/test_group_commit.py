@@ -13,7 +13,7 @@ import pytest
 
 from coordination.server import group_commit
 from coordination.server.group_commit import CommitDelay, LogWriter
-from coordination.storage import LogWriteError
+from coordination.storage.errors import LogWriteError
 
 
 class GatedLog:

@@ -13,7 +13,7 @@ from kazoo.protocol.states import EventType, WatchedEvent
 
 from coordination.cli import main
 from coordination.processors.session_tracker import password_of
-from coordination.storage import TxnSnapLog
+from coordination.storage.txn_snap_log import TxnSnapLog
 from coordination.testing.raw_client import RawClient
 from coordination.testing.server import Server, serve
 from coordination.wire.records import OPEN_ACL

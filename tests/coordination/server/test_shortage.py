@@ -26,7 +26,7 @@ from coordination.processors.pipeline import Pipeline
 from coordination.server.server_log import LINES_PER_S_MAX, ServerLog
 from coordination.server.server_stats import StorageStats
 from coordination.server.snapshots_and_recovery import recover
-from coordination.storage import TxnSnapLog
+from coordination.storage.txn_snap_log import TxnSnapLog
 from coordination.testing.raw_client import RawClient
 from coordination.testing.server import Server
 from coordination.wire import opcodes, requests

@@ -20,9 +20,10 @@ from coordination.server.server_log import ServerLog
 from coordination.server.server_stats import StorageStats
 from coordination.server.snapshots_and_recovery import Snapshotter, recover
 from coordination.server.storage_config import StorageSettings
-from coordination.storage import StorageError, TxnSnapLog
+from coordination.storage.errors import StorageError
 from coordination.storage.log_file import TXN_HEADER_BYTES
 from coordination.storage.snapshot import snapshot_files
+from coordination.storage.txn_snap_log import TxnSnapLog
 from coordination.tools.shell.zkcli_client import Client
 from coordination.tree.txn import CloseSessionTxn, decode_entry
 from tests.coordination import forked_server

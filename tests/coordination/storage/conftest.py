@@ -6,7 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from coordination.storage import TxnLog, txn_log
+from coordination.storage import txn_log
+from coordination.storage.txn_log import TxnLog
 
 
 def payload(zxid: int, data: bytes = b"") -> bytes:

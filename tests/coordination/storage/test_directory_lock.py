@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from coordination.storage import DirectoryLockedError, StorageError
 from coordination.storage.directory_lock import DirectoryLock
+from coordination.storage.errors import DirectoryLockedError, StorageError
 
 HOLD = """
 import sys

@@ -9,7 +9,7 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
-from coordination.storage import TxnLog
+from coordination.storage.txn_log import TxnLog
 from tests.coordination.storage.conftest import payload
 from tests.example_counts import at_most
 

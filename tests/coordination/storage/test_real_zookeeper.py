@@ -10,8 +10,9 @@ from kazoo.client import KazooClient
 from kazoo.exceptions import NoAuthError, NodeExistsError
 from kazoo.security import make_digest_acl
 
-from coordination.storage import Snapshot, SnapshotWriter, TxnLog, TxnSnapLog
-from coordination.storage.snapshot import snapshot_files
+from coordination.storage.snapshot import Snapshot, SnapshotWriter, snapshot_files
+from coordination.storage.txn_log import TxnLog
+from coordination.storage.txn_snap_log import TxnSnapLog
 from coordination.testing import apache
 from coordination.tree import txn
 from coordination.tree.data_tree import DataTree

@@ -13,15 +13,17 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from coordination.storage import (
-    NewerFormatError,
+from coordination.storage import snapshot
+from coordination.storage.errors import NewerFormatError, SnapshotDamagedError, StorageError
+from coordination.storage.snapshot import (
+    OPEN_ACL_ID,
+    PersistedStat,
     Snapshot,
-    SnapshotDamagedError,
+    SnapshotNode,
     SnapshotWriter,
-    StorageError,
-    snapshot,
+    remove_temporaries,
+    snapshot_files,
 )
-from coordination.storage.snapshot import OPEN_ACL_ID, PersistedStat, SnapshotNode, remove_temporaries, snapshot_files
 from coordination.tree.data_tree import DataTree
 from coordination.tree.txn import CloseSessionTxn, CreateTxn, DeleteTxn, SetAclTxn, SetDataTxn, TxnBody, TxnHeader
 from coordination.wire import opcodes

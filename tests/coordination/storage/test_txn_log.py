@@ -7,7 +7,9 @@ from zlib import adler32
 
 import pytest
 
-from coordination.storage import LogWriteError, MemoryLog, StorageError, TransactionLog, TxnLog, link_count, txn_log
+from coordination.storage import link_count, txn_log
+from coordination.storage.errors import LogWriteError, StorageError
+from coordination.storage.txn_log import MemoryLog, TransactionLog, TxnLog
 from tests.coordination.storage.conftest import MakeLog, payload, reopened
 
 

@@ -8,8 +8,9 @@ from zlib import adler32
 
 import pytest
 
-from coordination.storage import LogDamagedError, TxnLog
+from coordination.storage.errors import LogDamagedError
 from coordination.storage.log_file import HEADER_BYTES, RECORD_HEAD
+from coordination.storage.txn_log import TxnLog
 from tests.coordination.storage.conftest import MakeLog, overwrite, payload, reopened
 from tests.tables import case, cases
 

@@ -8,7 +8,7 @@ import pytest
 
 from coordination import durable_file
 from coordination.server.snapshots_and_recovery import check_history, finish_interrupted_snap
-from coordination.storage import DirectoryLockedError, LogDamagedError, NewerFormatError, StorageError, TxnSnapLog
+from coordination.storage.errors import DirectoryLockedError, LogDamagedError, NewerFormatError, StorageError
 from coordination.storage.purge import purge
 from coordination.storage.snapshot import (
     END_OF_NODES,
@@ -18,7 +18,7 @@ from coordination.storage.snapshot import (
     encode_head,
     encode_nodes,
 )
-from coordination.storage.txn_snap_log import CURRENT_EPOCH, write_epoch
+from coordination.storage.txn_snap_log import CURRENT_EPOCH, TxnSnapLog, write_epoch
 from coordination.tools import doctor, log_command
 from tests.coordination.storage.conftest import payload
 

@@ -11,8 +11,9 @@ from uuid import uuid4
 import pytest
 
 from coordination.connect_string import parse
-from coordination.storage import SnapshotWriter, TxnLog
 from coordination.storage.log_file import HEADER, records
+from coordination.storage.snapshot import SnapshotWriter
+from coordination.storage.txn_log import TxnLog
 from coordination.tools import commands
 from coordination.tools.shell.zkcli_client import Client
 from coordination.tools.shell.zkcli_session import Event

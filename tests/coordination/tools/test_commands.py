@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from coordination.storage import TxnSnapLog
+from coordination.storage.txn_snap_log import TxnSnapLog
 from coordination.tools import commands, send_four_letter_word
 from coordination.wire import opcodes
 from tests.coordination.forked_server import ForkedServer

@@ -7,7 +7,7 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
-from coordination.storage import TxnLog
+from coordination.storage.txn_log import TxnLog
 from coordination.tools import doctor, log_scan
 from coordination.tree import txn
 from coordination.wire import opcodes

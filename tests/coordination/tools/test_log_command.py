@@ -9,8 +9,11 @@ from typing import Any
 
 import pytest
 
-from coordination.storage import LogDamagedError, SnapshotWriter, TxnLog, TxnSnapLog
 from coordination.storage.directory_lock import DirectoryLock
+from coordination.storage.errors import LogDamagedError
+from coordination.storage.snapshot import SnapshotWriter
+from coordination.storage.txn_log import TxnLog
+from coordination.storage.txn_snap_log import TxnSnapLog
 from coordination.tools import log_scan
 from coordination.tools.log_command import zxid_range
 from coordination.tools.log_scan import CLEAN, DAMAGED, TORN, log_files, scan_log

@@ -7,7 +7,8 @@ import pytest
 
 from coordination.processors.context import Settings
 from coordination.processors.pipeline import Pipeline
-from coordination.storage import SnapshotWriter, TxnLog
+from coordination.storage.snapshot import SnapshotWriter
+from coordination.storage.txn_log import TxnLog
 from coordination.tree.txn import CreateTxn, SetDataTxn, TxnHeader, encode
 from coordination.wire import opcodes
 from coordination.wire.records import OPEN_ACL

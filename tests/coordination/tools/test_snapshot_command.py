@@ -9,8 +9,7 @@ from zlib import adler32
 
 import pytest
 
-from coordination.storage import SnapshotWriter
-from coordination.storage.snapshot import OPEN_ACL_ID, encode_end, encode_head, encode_nodes
+from coordination.storage.snapshot import OPEN_ACL_ID, SnapshotWriter, encode_end, encode_head, encode_nodes
 from coordination.tools import snapshot_command
 
 from .conftest import Run, damage, write_log, write_snapshot

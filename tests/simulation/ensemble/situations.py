@@ -4,9 +4,9 @@ from coordination.processors.session_manager import SessionManager
 from coordination.server.client_port import ClientPort
 from coordination.server.ensemble_member import MemberPipeline
 from coordination.server.group_commit import LogWriter
-from coordination.storage import TxnSnapLog
 from coordination.storage.snapshot import SnapshotWriter
 from coordination.storage.txn_log import TxnLog
+from coordination.storage.txn_snap_log import TxnSnapLog
 from coordination.zab import packets
 from coordination.zab.leader import Leader
 from coordination.zab.leader_election import LeaderElection
