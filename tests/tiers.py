@@ -5,6 +5,7 @@
 
 import platform
 from collections import Counter
+from itertools import groupby
 from pkgutil import resolve_name
 
 import pytest
@@ -45,9 +46,25 @@ def pytest_itemcollected(item):
         item.add_marker("processes")
 
 
-@pytest.hookimpl(trylast=True)
+def _mark_long_cases(items):
+    """Apply the marker `long_except`."""
+    sampled = (item for item in items if item.get_closest_marker("long_except"))
+    for _, group in groupby(sampled, key=lambda item: item.function):
+        cases = [case for case in group if not case.get_closest_marker("long")][::-1]
+        for number, case in enumerate(cases):
+            (kept,) = case.get_closest_marker("long_except").args
+            if number * kept % len(cases) >= kept:
+                case.add_marker("long")
+
+
+@pytest.hookimpl(wrapper=True)
 def pytest_collection_modifyitems(items):
-    """Run the tour first. It mostly waits, and the other workers use the cores meanwhile."""
+    """Complete the markers before `-m` selects by them, and then put the tour first.
+
+    The tour mostly waits, and the other workers use the cores meanwhile.
+    """
+    _mark_long_cases(items)
+    yield
     items.sort(key=lambda item: item.get_closest_marker("tour") is None)
 
 

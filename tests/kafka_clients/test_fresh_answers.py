@@ -24,6 +24,7 @@ def offset(client: Client) -> int:
     return response.groups[0].topics[0].partitions[0].committed_offset
 
 
+@pytest.mark.long
 @pytest.mark.brokers(n=3, session_timeout="10s")
 def test_a_broker_behind_a_slow_link_waits_only_after_a_change(brokers: Brokers) -> None:
     with ExitStack() as stack:

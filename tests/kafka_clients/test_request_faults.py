@@ -99,6 +99,7 @@ def test_a_broker_that_dies_after_the_write_has_replicated_it(brokers):
     assert stored(brokers, topic) == [b"a", b"a"]
 
 
+@pytest.mark.long
 @pytest.mark.brokers(n=3, session_timeout="1s", topics={})
 def test_an_outage_outlasts_the_session_timeout_of_the_killed_broker(brokers):
     topic = brokers.topic("orders", partitions=1)
@@ -135,6 +136,7 @@ def test_a_client_is_killed_before_it_sees_the_response(brokers, after):
     assert offsets == ({(topic, 0): 7} if after else {})
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("protocol", ["classic", "consumer"])
 def test_the_commit_of_an_expelled_member_is_rejected(brokers, protocol):
     topic = brokers.topic("orders", partitions=1)
@@ -250,6 +252,7 @@ def test_a_request_is_lost_with_a_client_that_stops_and_resumes_with_one_that_pa
     assert bool(brokers._run(lambda: committed_offsets(addresses(brokers), topic))) is bool(output)
 
 
+@pytest.mark.long_except(2)
 @pytest.mark.parametrize(
     ("request_name", "error", "value"),
     [

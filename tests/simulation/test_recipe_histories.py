@@ -9,6 +9,7 @@ from tests.simulation.seed_runs import find_breakage, run_passing, simulate
 pytestmark = pytest.mark.processes
 
 
+@pytest.mark.long
 @pytest.mark.timeout(600)  # it is CPU-bound, so a busy machine slows it down
 def test_some_seeds_pass_and_one_replays_exactly() -> None:
     run = simulate("1,6", "--only", RECIPES, "--jobs", "1")

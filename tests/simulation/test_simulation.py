@@ -10,9 +10,10 @@ from tests.simulation.__main__ import BREAKAGES, BROKERS, SERVERS, breakages, ki
 from tests.simulation.seed_runs import ROOT, find_breakage, run_passing, simulate
 
 
+@pytest.mark.long
 @pytest.mark.processes
 @pytest.mark.timeout(600)  # it is CPU-bound, so a busy machine slows it down; each seed has its own limit of CPU time
-@pytest.mark.parametrize("kind", [pytest.param(BROKERS, marks=pytest.mark.long), SERVERS])  # CI also runs `simulate`
+@pytest.mark.parametrize("kind", [BROKERS, SERVERS])
 def test_some_seeds_pass_and_one_replays_exactly_whatever_ran_before_it(kind: str) -> None:
     seeds = [str(seed) for seed in range(1, 100) if kind_of(seed) == kind][:2]
     run = simulate(",".join(reversed(seeds)), "--only", kind, "--jobs", "1")

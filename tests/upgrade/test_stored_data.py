@@ -94,6 +94,7 @@ def test_a_drill_names_what_a_stored_journal_has_left(commit: str, run: Run, run
         assert leftover in " ".join((done.stdout + done.stderr).split())
 
 
+@pytest.mark.long_except(3)
 @pytest.mark.parametrize("commit", RELEASES)
 def test_a_recording_keeps_its_times_and_samples(commit: str, run: Run, tmp_path: Path) -> None:
     recording = json.loads(lzma.decompress((STORED / f"{commit}-recording.json.xz").read_bytes()))

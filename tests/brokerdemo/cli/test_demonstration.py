@@ -217,6 +217,7 @@ def test_new_lines_arrive_after_an_unclean_election_and_the_loss_is_reported(run
         consumer.says("demo/0 was truncated")
 
 
+@pytest.mark.long
 def test_commands_name_an_offline_partition(run, start, cli):
     run("topics create t -p 2 -r 1; groups reset-offsets shop --to 0 --topic t; kill leader:t/0")
     consumer, producer, limited = start("consume t -e"), start("produce t -p 0"), start("produce t --within 1s")
@@ -234,6 +235,7 @@ def test_commands_name_an_offline_partition(run, start, cli):
     assert (consumer.end(), producer.end()) == (0, -signal.SIGHUP)
 
 
+@pytest.mark.long
 def test_restart_after_the_death_of_all_brokers_and_an_interrupted_down(run, start, cli):
     logs = start("logs -f --grep registered")
     logs.until(lambda: logs.out)

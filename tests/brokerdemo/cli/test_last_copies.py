@@ -132,6 +132,7 @@ def broker_by_itself(connect: str) -> Iterator[None]:
             process.communicate()
 
 
+@pytest.mark.long
 def test_a_broker_that_runs_by_itself_keeps_its_records(shell: Shell) -> None:
     connect = json.loads(shell(f"{UP} -n 1 --topic none --json").lines[-1])["connect"]
     with broker_by_itself(connect):
@@ -142,6 +143,7 @@ def test_a_broker_that_runs_by_itself_keeps_its_records(shell: Shell) -> None:
         assert shell("consume solo --exit").out == "paid\n"
 
 
+@pytest.mark.long_except(1)
 @pytest.mark.parametrize("line", ["remove 2", "restart 2 --clean", "kill 2 --lose-disk"])
 def test_deleting_a_brokers_data_leaves_a_users_files(line: str, shell: Shell, tmp_path: Path) -> None:
     shell(f"{UP} -n 2 --topic t:1:2 --data {tmp_path}/d")

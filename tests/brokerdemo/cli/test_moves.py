@@ -37,6 +37,7 @@ def up(cli):
     stop_all_clusters()
 
 
+@pytest.mark.long
 @pytest.mark.brokers(n=4, topics={"t": (8, 2)}, settings=QUICK, session_timeout="8s")
 def test_steady_waits_for_the_replacement_of_a_lost_broker(brokers):
     brokers.kill(2)
@@ -131,6 +132,7 @@ def test_the_status_of_a_throttled_move_has_its_rate_and_its_time_until_its_targ
     assert "not advancing: t/0, because broker 2 is not live" in cli("reassign status").out
 
 
+@pytest.mark.long
 @pytest.mark.processes
 def test_a_drain_shows_its_progress_and_the_timeline_its_stages(cli, up):
     up("-n 3 --topic t:3:2 --set reassign.throttle.rate=500000")

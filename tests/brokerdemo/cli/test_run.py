@@ -209,6 +209,7 @@ def test_the_coordination_service_runs_without_brokers(servers: int) -> None:
     assert done.stdout.endswith("False\n")
 
 
+@pytest.mark.long
 @pytest.mark.processes
 def test_the_command_coordination_finds_the_server_of_a_run() -> None:
     done = subprocess.run([*RUN[:4], "-n", "0", "coordination", "4lw", "ruok"], capture_output=True, text=True)

@@ -96,6 +96,7 @@ def test_every_command_ends(servers: int, paused: str, cli: Cli, home: Path) -> 
     assert codes | {line: exit_code(line) for line in IN_ORDER} == READING | REFUSED | IN_ORDER
 
 
+@pytest.mark.long
 @pytest.mark.processes
 def test_a_command_waits_for_a_pause_only_if_it_has_a_timer(cli: Cli) -> None:
     assert cli("up -d -n 1 --load 0 --base-port auto --session-timeout 20s").code == 0

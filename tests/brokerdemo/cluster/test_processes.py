@@ -172,6 +172,7 @@ start("variable")
 """
 
 
+@pytest.mark.long
 @pytest.mark.processes
 @needs_proc
 def test_forked_clusters_get_the_current_state_of_their_caller_and_end_with_it(tmp_path) -> None:

@@ -144,6 +144,7 @@ def test_the_supervisor_reports_the_granted_timeout_and_survives_the_expiry_of_i
         cluster.call("down")
 
 
+@pytest.mark.long
 def test_a_broker_that_joins_while_a_topic_is_created_gets_its_share(up: Up, service: str, tmp_path: Path) -> None:
     async def read() -> cluster_state.ClusterState:
         async with coordination.connect(service) as zk:
@@ -173,6 +174,7 @@ def test_a_broker_that_joins_while_a_topic_is_created_gets_its_share(up: Up, ser
     assert Counter(chain.from_iterable(placed)) == {1: 4, 2: 4, 3: 4}
 
 
+@pytest.mark.long
 def test_a_broker_that_another_host_has_removed_cannot_take_a_replica(up: Up, service: str) -> None:
     shared = {"connect": service, "topics": (), "session_timeout_ms": LONG_TIMEOUT_MS}
     here = up(name="here", broker_ids=(1,), **shared)

@@ -58,6 +58,7 @@ def test_a_reload_keeps_the_modes_and_the_acks_of_the_producer(live, page):
     assert acks.input_value() == "0"
 
 
+@pytest.mark.long
 def test_a_link_that_is_pasted_into_a_read_only_tab_gives_it_the_buttons(live, page):
     page.evaluate("sessionStorage.removeItem('token')")
     page.reload()

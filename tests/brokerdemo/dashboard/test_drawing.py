@@ -131,6 +131,7 @@ def test_the_projector_follows_the_traffic_and_a_closed_banner_stays_closed(page
     assert page.locator("#harm").is_hidden()
 
 
+@pytest.mark.long
 def test_states_and_counts_are_labelled(page: Any, tmp_path: Path) -> None:
     draw_shop(page, tmp_path)
     assert page.locator(".errors").inner_text() == "errors in total: 3 × NOT_ENOUGH_REPLICAS"

@@ -53,6 +53,7 @@ def live(page):
     return LivePage(page, brokers=5)
 
 
+@pytest.mark.long_except(10)
 @pytest.mark.parametrize("name", sorted(path.name.split(".")[0] for path in TRANSCRIPTS.glob("*.xz")))
 def test_every_figure_is_that_of_the_timeline_in_a_recorded_sequence(name):
     recording = Recording()
@@ -78,6 +79,7 @@ def test_a_restart_and_a_kill_during_it_share_their_table_and_their_answers(live
     ]
 
 
+@pytest.mark.long_except(1)
 @pytest.mark.parametrize("overlaps", [False, True])
 def test_a_saved_page_has_a_row_and_a_replay_for_a_restart_and_for_a_kill(overlaps, page, tmp_path):
     log = Log(brokers=5)

@@ -113,6 +113,7 @@ def test_the_shared_view_shows_the_page_but_rejects_commands_with_the_token(
         assert b"for watching only" in rejected.read()
 
 
+@pytest.mark.long
 def test_until_down_ends_the_dashboard_with_its_cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("BROKERDEMO_HOME", str(tmp_path))
     with ExitStack() as stack:
@@ -272,6 +273,7 @@ def test_the_page_survives_a_reload_and_a_restart_of_the_server(page: Any, dashb
         assert partition["replicas"] == sorted(row["replicas"])
 
 
+@pytest.mark.long
 def test_a_long_list_of_problems_scrolls_and_leaves_the_panels_in_the_window(page: Any, dashboard: Dashboard) -> None:
     page.set_viewport_size({"width": 1280, "height": 720})
     page.goto(dashboard.url)

@@ -117,6 +117,7 @@ def test_waiting_records_are_said_to_be_at_the_broker_unless_the_producer_counts
     assert cell.inner_text() == "90 waiting\nin the producer"
 
 
+@pytest.mark.long
 def test_the_space_bar_controls_a_replay_and_enter_presses_the_focused_button(page, tmp_path):
     draw(page, lost_broker(), tmp_path)
     theme = page.locator("#theme")
@@ -180,6 +181,7 @@ def test_an_automatic_replay_goes_on_with_the_reassignment_that_it_has_hidden(pa
     assert page.evaluate(ARROWS) == []
 
 
+@pytest.mark.long
 def test_a_loss_is_the_headline_before_the_replay_at_its_end_and_until_its_banner_is_closed(page):
     loss = "4 acknowledged records of t/0 are lost (acks=1)."
     live = LivePage(page)

@@ -54,6 +54,7 @@ def test_no_records_are_said_to_be_read_again_unless_the_old_owner_has_reported_
     assert page.locator(".reread:visible").count() == 0
 
 
+@pytest.mark.long
 def test_the_countdown_begins_again_with_a_new_coordinator_and_ends_when_the_consumer_resumes(page):
     live, paused = LivePage(page), {"x": LIVE | {"state": "paused"}}
     poll(live, 0, {"x": {}}, paused)

@@ -20,6 +20,7 @@ def report(page, tmp_path):
     return page
 
 
+@pytest.mark.long
 def test_a_report_opens_on_the_given_run_and_its_projector_view_has_only_the_replay(report):
     assert report.locator("#title").inner_text() == "Broker 2 is killed."
     report.keyboard.press("f")

@@ -15,6 +15,7 @@ def head_of(page, broker):
     return [text for text in texts(page, f"thead th:nth-of-type({broker}) :is(.state, .timer)") if text]
 
 
+@pytest.mark.long
 def test_the_live_view_shows_each_step_and_nothing_of_a_crash(page):
     live, seen = LivePage(page), []
     for ms in restart(live, 0, 1, successor=2):

@@ -59,6 +59,7 @@ def test_a_failed_check_draws_what_happened(run: Run, tmp_path: Path) -> None:
     assert "its session expires" in (tmp_path / "lock.check.html").read_text()
 
 
+@pytest.mark.long_except(2)
 @pytest.mark.processes
 @pytest.mark.parametrize(
     "answer",

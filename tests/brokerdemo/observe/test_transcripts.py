@@ -122,6 +122,7 @@ def final_state(events):
     return model.state.controller, {number: broker.epoch for number, broker in model.state.brokers.items()}, partitions
 
 
+@pytest.mark.long_except(10)
 def test_the_invariants_hold_even_if_the_events_of_one_process_are_late(name):
     events = load(name)["events"]
     expected = final_state(events)

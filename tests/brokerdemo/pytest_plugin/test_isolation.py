@@ -212,6 +212,7 @@ def test_a_transactional_id_outlives_the_test_that_first_used_it(service, again)
 """
 
 
+@pytest.mark.long
 @pytest.mark.processes
 def test_session_fixtures_keep_their_topics_and_groups(project: Path) -> None:
     (project / "pyproject.toml").write_text("")

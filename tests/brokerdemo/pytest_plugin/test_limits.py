@@ -39,6 +39,7 @@ def test_a_written_limit_is_kept_even_if_it_equals_the_default(brokers, monkeypa
 """
 
 
+@pytest.mark.long
 def test_a_wait_that_outlasts_its_written_limit_fails(project):
     (project / "pyproject.toml").write_text("")
     (project / "test_waits.py").write_text(WAITS)

@@ -163,6 +163,7 @@ def test_reported(brokers):
 """
 
 
+@pytest.mark.long
 @pytest.mark.processes
 def test_a_failed_scenario_and_a_failed_cleanup_fail_their_tests(project: Path) -> None:
     (project / "pyproject.toml").write_text("[tool.pytest.ini_options]\nbrokers_isolate = false\n")
@@ -288,6 +289,7 @@ def test_setup_fails(brokers):
 """
 
 
+@pytest.mark.long
 @pytest.mark.processes
 def test_any_test_can_be_explored_and_the_marker_has_a_setup_and_accepted_points(project: Path) -> None:
     (project / "pyproject.toml").write_text("")

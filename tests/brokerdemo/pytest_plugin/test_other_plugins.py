@@ -7,6 +7,7 @@ from tests.brokerdemo.scenario.pytest_in_project import PLAIN, run
 pytestmark = pytest.mark.processes
 
 
+@pytest.mark.long
 def test_an_earlier_plugin_keeps_its_own_certify_fixture(project):
     (project / "pyproject.toml").write_text("")
     (project / "mine.py").write_text("import pytest\n@pytest.fixture\ndef certify():\n    return 'mine'\n")

@@ -97,6 +97,7 @@ def test_a_colleagues_topic(session_brokers):
 )
 
 
+@pytest.mark.long
 @pytest.mark.brokers(n=3, session_timeout="8s", topics={"payments": (1, 3)}, settings={"message.max.bytes": "50000"})
 def test_by_default_only_the_tests_own_changes_are_made_and_undone(brokers, project):
     (project / "pyproject.toml").write_text("")

@@ -122,6 +122,7 @@ def test_a_secret_outside_the_chroot(zookeeper):
 """
 
 
+@pytest.mark.long
 def test_neither_a_suites_own_fixtures_nor_the_check_of_the_chroot_fail_a_test(project):
     (project / "pyproject.toml").write_text("")
     (project / "test_it.py").write_text(OVERRIDES)

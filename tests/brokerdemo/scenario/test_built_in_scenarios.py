@@ -17,6 +17,7 @@ def test_no_upper_limit_is_on_the_best_value(path):
     assert [limit.expr for limit in limits if limit.aggregation == "min" and "<" in limit.op] == []
 
 
+@pytest.mark.long
 @pytest.mark.processes
 def test_pytest_skips_those_that_do_not_apply_with_like_kafka(tmp_path):
     (tmp_path / "scenarios").mkdir()

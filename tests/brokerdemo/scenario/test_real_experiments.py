@@ -194,6 +194,7 @@ def test_a_directory_without_the_project_is_no_baseline(cli, here):  # noqa: F81
     assert (ran.code, "nothing to compare with" in ran.err) == (2, True)
 
 
+@pytest.mark.long
 def test_a_soak_stays_on_one_cluster_and_ctrl_c_gives_its_summary(tmp_path, home):  # noqa: F811
     options = ["--vary", "brokers=3", "--vary", "kinds=kill", "--vary", "quiet_s=0", "--out", "out"]
     limits = ["--threshold", "writable_ms{kill}:count>=2", "--threshold", "writable_share:rate<100%"]

@@ -52,6 +52,7 @@ def lines(pipe: int) -> Iterator[str]:
             yield line.rstrip("\n")
 
 
+@pytest.mark.long
 def test_one_holder_at_a_time_while_holders_are_killed_and_the_server_restarts(own: Any) -> None:
     """All processes write to one pipe, so its lines are in the order in which things happened."""
     ours, theirs = os.pipe()

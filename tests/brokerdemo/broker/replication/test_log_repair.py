@@ -171,6 +171,7 @@ def values(node: Node) -> dict[bytes, bytes]:
     return {key: value for key, value in latest.items() if value is not None and key.startswith(b"key")}
 
 
+@pytest.mark.long_except(10)
 @pytest.mark.parametrize("settings", [PLAIN, COMPACTED], ids=["plain", "compacted"])
 @pytest.mark.parametrize("when", ["running", "killed", "closed"])
 @pytest.mark.parametrize("damage", DAMAGES)

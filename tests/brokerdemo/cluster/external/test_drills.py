@@ -43,6 +43,7 @@ async def test_a_restart_without_an_effect_ends_the_run(drill, autojump_clock, c
     assert "broker_lost" not in [event["event"] for event in drill.log.kept(0)]
 
 
+@pytest.mark.long
 async def test_a_broker_that_does_not_start_is_awaited_once(drill, autojump_clock, capsys):
     await drill.begin(stop="stop {broker}", restart="start 2 # {broker}")
     assert (await drill.fails("restart", 1)).what == "waited 180 s for a response from broker 1"

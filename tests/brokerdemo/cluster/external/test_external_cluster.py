@@ -201,6 +201,7 @@ def test_beside_a_colleague(brokers):
 """
 
 
+@pytest.mark.long
 @pytest.mark.processes
 def test_pytest_on_a_shared_cluster_neither_blocks_nor_deletes_other_topics(elsewhere, tmp_path):
     client, options = elsewhere
@@ -536,6 +537,7 @@ def test_neither_xdist_nor_a_drill_inside_a_test_waits_for_ever(elsewhere, tmp_p
     assert (code, "2 passed" in out) == (0, True), out
 
 
+@pytest.mark.long
 @pytest.mark.processes
 def test_commands_during_a_run_and_the_settings_of_others(elsewhere, capsys):
     client, options = elsewhere
@@ -648,6 +650,7 @@ def test_the_error_names_a_command_that_hangs_or_fails(monkeypatch: pytest.Monke
 SHOP = f"{sys.executable} {Path(__file__).parents[2] / 'testing/certify/shop.py'} {{bootstrap}}"
 
 
+@pytest.mark.long
 @pytest.mark.processes
 def test_certify_counts_outputs_in_topics_of_its_own_and_refuses_a_fault_that_it_cannot_try(elsewhere, run_command):
     client, options = elsewhere

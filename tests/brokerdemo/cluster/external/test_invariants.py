@@ -315,7 +315,7 @@ def play(plan, drill_class):
 
 
 @pytest.mark.timeout(1200)
-@pytest.mark.parametrize("examples", [at_most(15), pytest.param(600, marks=pytest.mark.long)])
+@pytest.mark.parametrize("examples", [at_most(5), pytest.param(600, marks=pytest.mark.long)])
 def test_a_drill_keeps_its_invariants(examples):
     settings(max_examples=examples, deadline=None)(given(PLANS)(check))()
 
@@ -330,22 +330,26 @@ def test_a_late_command_of_a_killed_run_does_not_meet_the_next_runs_stop(verb):
     check(shared_plan(behaviours=["late"], steps=[Step(verb, 1, None)], killed_after_s=1.5, has_successor=True))
 
 
+@pytest.mark.long
 @given(st.sampled_from(["kill", "pause"]))
 def test_a_crash_during_a_stop_ends_it(verb):
     check(shared_plan(steps=[Step(verb, 1, ("kill", 2, 12)), Step("wait", 1, None)]))
 
 
+@pytest.mark.long
 @given(st.just(("kill", 1, 1.5)))
 def test_an_aborted_run_starts_a_broker_that_it_only_later_takes_for_its_own(mishap):
     check(shared_plan(voters=(1, 2, 3), behaviours=["hits another", "late"], steps=[Step("restart", 2, mishap)]))
 
 
+@pytest.mark.long
 @given(st.just(["fails", "background", "hits another"]))
 def test_a_broker_that_stops_long_after_its_command_ends_the_next_stop_at_once(behaviours):
     steps = [Step("restart", 2, None), Step("restart", 1, None)]
     check(shared_plan(voters=(1, 2, 3), start_bounces=True, behaviours=behaviours, steps=steps))
 
 
+@pytest.mark.long
 @given(st.just(("kill", 2, 12)))
 def test_an_abort_repeats_a_resume_command_that_has_failed(mishap):
     class CheckedBeforeCleanup(RandomDrill):
@@ -363,6 +367,7 @@ def test_a_run_names_the_settings_that_it_may_no_longer_restore(mishap):
     check(replace(plan, shared=False))
 
 
+@pytest.mark.long
 @given(st.just(0))
 def test_a_waiting_drill_does_not_begin_while_the_whole_cluster_is_down(rival_after_s):
     steps = [Step("resume", 1, ("kill", 2, 0.3)), Step("kill", 3, None), Step("resume", 1, ("kill", 1, 0))]
@@ -370,6 +375,7 @@ def test_a_waiting_drill_does_not_begin_while_the_whole_cluster_is_down(rival_af
     check(replace(plan, shared=False, rival_after_s=rival_after_s))
 
 
+@pytest.mark.long
 @given(st.sampled_from([2, 40]))
 def test_a_retry_does_not_stop_a_broker_after_the_run(start_s):
     check(
@@ -403,6 +409,7 @@ def test_the_next_run_finds_the_one_broker_that_is_not_paused(broker):
     )
 
 
+@pytest.mark.long
 @given(st.sampled_from([2, 40]))
 def test_a_broker_is_brought_back_while_all_others_have_crashed(start_s):
     check(

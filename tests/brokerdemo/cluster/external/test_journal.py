@@ -65,6 +65,7 @@ async def killed_during_its_stop(drill, machine, command):
     return run
 
 
+@pytest.mark.long
 async def test_the_next_run_waits_for_the_stop_that_a_killed_run_has_begun(drill, autojump_clock, tmp_path):
     run = await killed_during_its_stop(drill, tmp_path, "sleep 100; stop {broker} &")
     (warning,) = await run.warnings()
@@ -80,6 +81,7 @@ async def test_the_next_run_waits_for_the_stop_that_a_killed_run_has_begun(drill
         await run("kill", 2)
 
 
+@pytest.mark.long
 async def test_a_stop_without_an_effect_delays_the_next_run_once(drill, autojump_clock, tmp_path):
     run = await killed_during_its_stop(drill, tmp_path, "nothing {broker}")
     began_s = trio.current_time()
@@ -145,6 +147,7 @@ async def test_a_failed_stop_is_named_with_its_undo_although_the_broker_still_se
         await drill.another().begin(machine=tmp_path)
 
 
+@pytest.mark.long_except(1)
 @pytest.mark.parametrize(
     ("mishap", "says"),
     [

@@ -29,6 +29,7 @@ def in_background(nursery, function, *arguments, **keywords):
     return done
 
 
+@pytest.mark.long
 async def test_a_drill_waits_for_another_machine_even_if_that_kills_the_coordinator(
     with_groups, autojump_clock, nursery, tmp_path, capsys
 ):
@@ -49,6 +50,7 @@ async def test_a_drill_waits_for_another_machine_even_if_that_kills_the_coordina
     assert (first.kafka.most_down, first.kafka.groups, list(tmp_path.glob("*/*.lock"))) == (1, {}, [])
 
 
+@pytest.mark.long
 async def test_one_of_two_drills_that_start_together_begins(with_groups, autojump_clock, nursery, tmp_path):
     begun = [in_background(nursery, with_groups.another().begin, machine=tmp_path / name) for name in "ab"]
     await trio.sleep(2 * drill_lock.COORDINATOR_WITHIN_S)
@@ -126,6 +128,7 @@ async def test_a_run_joins_the_group_once_the_cluster_has_groups(drill, autojump
     assert (await drill("down"))["drill"]["lock"] == drill_lock.IN_CLUSTER
 
 
+@pytest.mark.long
 async def test_a_test_waits_for_a_drill_and_has_a_group_only_after_a_stop(
     with_groups, autojump_clock, nursery, tmp_path
 ):

@@ -29,6 +29,7 @@ async def test_a_start_waits_for_a_stop_command_in_the_background(drill, autojum
     assert drill.ran == ["stop 1 &", "start 1"]
 
 
+@pytest.mark.long_except(1)
 @pytest.mark.parametrize(
     ("voters", "stop"), [((1, 2, 3), "term {broker}"), ((101,), "term {broker}"), ((), "stop {broker}"), ((), "")]
 )
@@ -39,6 +40,7 @@ async def test_a_broker_that_is_slow_to_start_is_not_bounced(drill, autojump_clo
     assert drill.kafka.bounced == []
 
 
+@pytest.mark.long
 async def test_a_start_is_not_repeated_while_it_runs_in_the_background(drill, autojump_clock):
     drill.kafka.voters = ()
     await drill.begin(stop="term {broker}", restart="sleep 220; start {broker} &")
@@ -106,6 +108,7 @@ async def test_a_killed_broker_that_starts_by_itself_is_not_bounced(drill, autoj
     assert drill.ran == ["bounce 1"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("voters", "starts"), [((1, 2, 3), 2), ((), 1)], ids=["KRaft", "ZooKeeper"])
 async def test_after_a_kill_only_the_controllers_can_show_that_a_start_was_lost(drill, autojump_clock, voters, starts):
     drill.kafka.voters = voters
@@ -179,6 +182,7 @@ async def test_a_broker_that_somebody_else_restarts_is_awaited(drill, autojump_c
     assert drill.ran == []
 
 
+@pytest.mark.long_except(3)
 @MODES
 @pytest.mark.parametrize("stopped_s_ago", [0.1, 60])
 @pytest.mark.parametrize("how", ["kill", "term", "pause"])
@@ -202,6 +206,7 @@ async def test_a_restart_waits_for_a_broker_that_somebody_else_is_starting(drill
     assert (drill.ran, drill.kafka.down()) == ([], [])
 
 
+@pytest.mark.long_except(3)
 @cases(
     case("another broker", target=1),
     case("all brokers", target="all"),
@@ -245,6 +250,7 @@ async def test_on_a_shared_cluster_another_broker_is_started_only_if_the_command
     assert ["cannot know who has stopped it" in problem for problem in problems] == [True] * len(down)
 
 
+@pytest.mark.long
 async def test_a_colleagues_stop_does_not_keep_a_lost_start_from_being_repeated(drill, autojump_clock, nursery):
     drill.kafka.linger_s = 8
     await drill.begin(stop="term {broker}", restart="start {broker}")

@@ -153,6 +153,7 @@ async def test_the_next_test_may_stop_a_broker_again(drill, autojump_clock):
     await drill("kill", 3)
 
 
+@pytest.mark.long
 async def test_between_two_tests_an_aborted_run_leaves_another_drills_broker_down(drill, autojump_clock, tmp_path):
     drill.kafka.settings["topic:payments"] = {MIN_ISR: "2"}
     await drill.begin(machine=tmp_path, locks_per_test=True, kill="false {broker}")

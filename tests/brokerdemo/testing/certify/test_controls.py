@@ -110,6 +110,7 @@ class Anonymous(Shop):
         super().write([uuid.uuid4() for _ in orders])
 
 
+@pytest.mark.long_except(3)
 @pytest.mark.parametrize(
     ("service", "lines", "control"),
     [
@@ -205,6 +206,7 @@ def test_many_losses_in_one_fault_and_none_elsewhere_need_no_control(cluster):
     assert (faults(cluster)[0]["lost"] > 30, cluster.controls) == (True, [])
 
 
+@pytest.mark.long
 def test_a_wrong_total_is_blamed_on_the_fault_since_which_it_has_lasted(cluster):
     assert certify(cluster, lossy(Counts, in_fault=2), "--fault output_outage " * 2, CUSTOMERS) == FAILED
     assert [(fault["survived"], fault["judged"], fault["lost"]) for fault in faults(cluster)] == [
@@ -216,6 +218,7 @@ def test_a_wrong_total_is_blamed_on_the_fault_since_which_it_has_lasted(cluster)
     assert "FAILED: it wrote wrong results in output_outage" in cluster.err
 
 
+@pytest.mark.long
 def test_a_total_that_is_too_high_is_wrong(cluster):
     assert certify(cluster, CountsTwice, lines=CUSTOMERS) == FAILED
     assert "5 results differ from the control" in faults(cluster)[0]["notes"][0]
@@ -227,6 +230,7 @@ def test_a_healthy_service_with_one_output_for_each_input_needs_no_control(clust
     assert cluster.err.endswith("verdict  passed\n")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("service", "lines", "code"),
     [
@@ -245,6 +249,7 @@ def test_the_run_alone_decides_if_a_database_spoils_the_control(cluster, service
     assert (fault["lost"] is None) == (code == NOT_JUDGED)
 
 
+@pytest.mark.long_except(1)
 @pytest.mark.parametrize(
     ("check", "needs_outputs", "code"),
     [("", False, NOT_JUDGED), ("--check 'cat $BROKERDEMO_OUTPUTS'", False, NOT_JUDGED), ("--check true", True, PASSED)],
@@ -258,6 +263,7 @@ def test_totals_that_outlast_a_run_need_a_check_that_fails_without_the_outputs(
     assert ("its outputs, which only the check has judged" in cluster.err) == (code == PASSED)
 
 
+@pytest.mark.long
 def test_an_aggregate_that_began_with_old_totals_is_not_judged(cluster):
     class HasOldTotals(Counts):
         def initial_totals(self):
@@ -367,6 +373,7 @@ def backlog(shop):
     return shop.cluster.orders[shop.cluster.committed : shop.position]
 
 
+@pytest.mark.long_except(4)
 @pytest.mark.parametrize(
     ("fields", "after_outage", "code", "text"),
     [
@@ -431,6 +438,7 @@ def test_the_verdict_says_if_a_database_keeps_the_contents_from_being_compared(c
     assert "passed; not covered: the contents of the outputs, because in a control" in cluster.err
 
 
+@pytest.mark.long
 def test_totals_that_name_no_input_are_compared_although_each_input_has_an_update(cluster):
     class Resets(Counts):
         def write(self, orders):

@@ -110,6 +110,7 @@ def test_once_fails_a_duplicate_output(run_command, form):
     assert (done.returncode, fault["duplicates"], fault["gone"]) == (10, 1, 0)
 
 
+@pytest.mark.long
 @pytest.mark.processes
 def test_a_feed_command_reaches_the_port_of_the_service(run_command):
     feed = """bash -c 'exec 3<>/dev/tcp/127.0.0.1/$BROKERDEMO_PORT; cat >&3; [ "$(cat <&3)" = ok ]'"""

@@ -337,6 +337,7 @@ class CrashesOnSigterm(Shop):
     code_after_sigterm = 1
 
 
+@pytest.mark.long_except(16)
 @pytest.mark.parametrize(
     ("service", "arguments", "code", "text"),
     [

@@ -73,6 +73,7 @@ def test_the_bug_of_the_manual_is_found_and_drawn(monkeypatch):
     assert Path(result["directory"]).stat().st_mode & 0o777 == 0o700
 
 
+@pytest.mark.long
 def test_the_fix_of_the_manual_survives_and_ctrl_c_saves_the_result_and_leaves_nothing_running():
     Path("billing.py").write_text(f"import os\nprint(os.getpid(), file=open({os.getcwd() + '/pids'!r}, 'a'))\n{FIXED}")
     with subprocess.Popen(COMMAND, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True) as process:
@@ -141,6 +142,7 @@ def test_skipped(brokers):
 """
 
 
+@pytest.mark.long
 def test_a_skipped_test_has_no_setup(tmp_path):
     Path("test_shop.py").write_text(SKIPS)
     code, out = run(tmp_path, *PLAIN)

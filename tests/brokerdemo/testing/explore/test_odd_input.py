@@ -25,6 +25,7 @@ def read(brokers, isolation):
         return records
 
 
+@pytest.mark.long_except(2)
 @pytest.mark.parametrize(
     ("action", "committed", "aborted", "next_offset"),
     [

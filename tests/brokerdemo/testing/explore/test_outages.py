@@ -178,20 +178,15 @@ while True:
 LIKE_KAFKA = ["--like-kafka", "--session-timeout", "4s", "--set", "group.initial.rebalance.delay.ms=0"]
 
 
+@pytest.mark.long
 @pytest.mark.processes
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize(
     ("style", "options", "code", "status"),
     [
         ("exits", ["--at", "Produce:before:kill_broker=4s"], Code.THRESHOLD, "failed"),
-        pytest.param(
-            "exits",
-            ["--at", "Produce:before:kill_broker", *LIKE_KAFKA],
-            Code.THRESHOLD,
-            "failed",
-            marks=pytest.mark.long,
-        ),
-        pytest.param("ignores", ["--at", OUTAGE], Code.THRESHOLD, "failed", marks=pytest.mark.long),
+        ("exits", ["--at", "Produce:before:kill_broker", *LIKE_KAFKA], Code.THRESHOLD, "failed"),
+        ("ignores", ["--at", OUTAGE], Code.THRESHOLD, "failed"),
     ],
 )
 def test_a_short_delivery_timeout_is_named(style, options, code, status, project):

@@ -160,6 +160,7 @@ def explore(tmp_path):
     return explore
 
 
+@pytest.mark.long
 @pytest.mark.processes
 @pytest.mark.timeout(300)
 def test_the_bug_of_the_manual_is_found_and_an_inherited_address_is_replaced(explore):

@@ -143,6 +143,7 @@ def test_a_session_survives_restarts(zookeeper, connect, roles):
     assert "SUSPENDED" in client.states
 
 
+@pytest.mark.long
 def test_a_new_client_can_read_without_a_quorum(zookeeper, connect):
     zookeeper.kill_together("follower", "follower")
     zookeeper.until(lambda: "read-only" in zookeeper.members().values())
@@ -160,6 +161,7 @@ def test_a_wrong_call_says_what_to_write(zookeeper, method, arguments, message):
         getattr(zookeeper, method)(*arguments)
 
 
+@pytest.mark.long
 def test_the_ensemble_comes_back_empty(zookeeper, connect):
     old = connect()
     for _ in range(20):
