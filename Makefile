@@ -207,7 +207,7 @@ dist: $(STAMP)  ## build a wheel and an sdist in dist/, and run a scenario with 
 
 # Stamp files: the environment is reinstalled only when the dependencies change. `make up` and `make examples` need
 # only the product; the other targets also need the development tools.
-$(PRODUCT): EXTRAS := [dashboard]
+$(PRODUCT): EXTRAS := [dashboard,metrics]
 $(STAMP): EXTRAS := [dev]
 $(PRODUCT) $(STAMP): pyproject.toml constraints.txt
 	@$(PYTHON) -c 'import sys; v = sys.version_info; sys.exit(0 if v >= (3, 15) else "brokerdemo needs Python >= 3.15, and $(PYTHON) is %d.%d. Try: make PYTHON=python3.15 $(MAKECMDGOALS)" % v[:2])'
