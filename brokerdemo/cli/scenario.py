@@ -2,7 +2,7 @@
 
 from dataclasses import replace
 from pathlib import Path
-from typing import Annotated, NamedTuple
+from typing import Annotated, Any, NamedTuple
 
 import typer
 
@@ -19,6 +19,7 @@ lazy from brokerdemo.scenario import checkout, discovery, external_run, runner
 lazy from brokerdemo.scenario.declare import Scenario
 lazy from brokerdemo.scenario.discovery import find
 lazy from brokerdemo.scenario.variants import parse_flags, variants_of, varied_options
+lazy from brokerdemo.testing.harness.alerts.rules import AlertOptions
 
 
 def add(app: typer.Typer) -> None:
@@ -135,6 +136,30 @@ class ExperimentFlags(NamedTuple):
     ] = ""
 
 
+def _flag(name: str, metavar: str, description: str) -> Any:
+    return typer.Option(f"--{name}", metavar=metavar, description=description)
+
+
+class AlertFlags(NamedTuple):
+    """The options with which Prometheus evaluates alert rules during the runs."""
+
+    alerts: Annotated[list[str] | None, _flag("alerts", "FILE", "Evaluate these Prometheus rules (repeatable).")] = None
+    labels: Annotated[list[str] | None, _flag("alert-label", "NAME=VALUE", "Label all series (repeatable).")] = None
+    interval: Annotated[str, _flag("scrape-interval", "DURATION", "Scrape and evaluate so often (default: 5s).")] = ""
+    targets: Annotated[str, _flag("targets", "FILE", "With --bootstrap: its endpoints, as Prometheus' file_sd.")] = ""
+
+    def applied_to(self, scenario: Scenario) -> Scenario:
+        """Return the scenario with these options. The files replace those that it declares."""
+        if not (files := tuple(map(Path, self.alerts or scenario.alerts.files))) and any(self):
+            raise opt.usage("--alert-label, --scrape-interval and --targets need alert rules", "--alerts FILE")
+        if self.targets and not Path(self.targets).is_file():
+            raise opt.usage(f"--targets {self.targets} is not a file", "--targets targets.json")
+        labels = {**scenario.alerts.labels, **dict(text.partition("=")[::2] for text in self.labels or ())}
+        interval_ms = opt.duration_ms(self.interval or f"{scenario.alerts.interval_ms}ms", "--scrape-interval") or 0
+        targets = Path(self.targets) if self.targets else None
+        return replace(scenario, alerts=AlertOptions(files, interval_ms, labels, targets))
+
+
 @opt.with_option_groups
 def run(
     context: typer.Context,
@@ -199,6 +224,7 @@ def run(
     ] = "",
     *,
     experiment: ExperimentFlags,
+    alert_flags: AlertFlags,
     external_flags: external_options.ExternalFlags,
     dry_run: Annotated[
         bool,
@@ -239,6 +265,8 @@ def run(
         --for: The cluster is healed and measured after each run, and keeps its records, topics and settings. A failed
             assertion ends the soak, and a loss does not. Each variant gets this time, one after the other. The runs
             are kept in a file until the end, and the supervisor keeps only its latest 10,000 events and 1,000 faults.
+        --alerts: A plain rule file, or `PrometheusRule` manifests. It implies `--like-kafka`, and replaces the rules
+            that the scenario declares. It cannot be combined with `--for` or `--against`.
         --markdown: The name must end in `.md`, `.markdown` or `.txt`, or have no suffix.
         --on: The cluster keeps the topics that the scenario has created. If a topic has records already, the scenario
             is refused at a step that could destroy them: a lost disk, a power cut, a clean restart, the topic's
@@ -274,7 +302,7 @@ def run(
     )
     if wanted.against:
         checkout.both_sides(wanted.against)[0].enter()
-    scenarios = discovery.find_all(names)
+    scenarios = [alert_flags.applied_to(scenario) for scenario in discovery.find_all(names)]
     running = "--on" if on else "--bootstrap" if bootstrap else ""
     if running:
         external_options.refuse_for_running_cluster(running, kafka_version=kafka_version, like_kafka=like_kafka)

@@ -1191,6 +1191,18 @@ class ClientChecked(Stamped):
     lost: int
 
 
+class AlertChanged(Attributable):
+    """A rule of `--alerts` has become pending or firing for some series, or inactive for all.
+
+    Its `source` is `prometheus`.
+    """
+
+    event: Literal["alert_changed"]
+    alert: str
+    """The name of the rule."""
+    state: Literal["pending", "firing", "inactive"]
+
+
 class Mark(Attributable):
     """A scenario or a test has called `mark()`."""
 
@@ -1274,7 +1286,7 @@ ControllerEvent = (
     | TopicDeleted
 )
 ProberEvent = FirstAck | WritesRefused | WriteFailed | WritesStalled | WritesResumed | LoadLimited | RecordsChecked
-RunnerEvent = ScenarioStarted | ScenarioEnded | ClientChecked | Mark
+RunnerEvent = ScenarioStarted | ScenarioEnded | ClientChecked | AlertChanged | Mark
 
 Event = SupervisorEvent | ElectionEvent | BrokerEvent | ControllerEvent | ProberEvent | RunnerEvent
 
@@ -1289,6 +1301,7 @@ BY_SOURCE: Final[dict[str, object]] = {
 """The union of the event types that each kind of process emits."""
 
 EventName = Literal[
+    "alert_changed",
     "assignment_planned",
     "assignment_written",
     "broker_continued",

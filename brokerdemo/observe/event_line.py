@@ -64,6 +64,7 @@ _TEMPLATES = {
     ev.CoordinationTakenOver: "the other coordination servers serve the clients of {process}",
     ev.CoordinationSuspended: "the supervisor has lost its connection to the coordination service",
     ev.CoordinationResumed: "the supervisor is connected to the coordination service again",
+    ev.AlertChanged: "alert {alert} is {state}",
     ev.TopicDeleted: "topic {topic} is deleted",
     ev.ClusterStopping: "the cluster stops: {reason}",
 }

@@ -42,6 +42,7 @@ _REPLACED = "there was no failover"
 _ENDS_FIRST = "the scenario ends before that"
 _READ = "there is no load, or a record cannot be read"
 _NO_TOPIC = "there is no topic"
+_NO_RULES = "there are no rules"
 _NO_READERS = "there are no readers"
 _EXTERNAL = "the cluster is external"
 _SPREAD = "the most {} on a live broker minus the fewest, over all user topics or within one, whichever is larger"
@@ -113,7 +114,11 @@ BUILT_IN: Final[Mapping[str, Metric]] = {
     "peak_lag": Metric("count", "the scenario", "it ends; the most records that were due and not read", _NO_READERS),
     "read_again": Metric("count", "the scenario", "it ends; counts records that were read once more", _NO_READERS),
     "never_read": Metric("count", "the scenario", "all brokers are back; counts records not read", _NO_READERS),
+    # With alert rules: one value for each fault or restart.
+    "alert_ms": Metric("ms", "the fault", "the first alert fires that was not active before it", "none fires"),
+    "alerts_fired": Metric("count", "the fault", "the next begins; counts the rules with such an alert", _NO_RULES),
 }
+OF_ALERTS: Final = ("alert_ms", "alerts_fired")
 OF_GROUPS: Final = ("caught_up_ms", "peak_lag", "read_again")
 """The metrics that the brokers also measure for a user's group, once for each fault or restart."""
 OF_READERS: Final = ("delivery_ms", *OF_GROUPS, "never_read")

@@ -4,6 +4,7 @@ An invalid declaration fails at import time. Nothing here starts a cluster, so l
 """
 
 import inspect
+import os
 import re
 import sys
 import unicodedata
@@ -15,12 +16,13 @@ from typing import Any, Concatenate, Literal, cast, get_args
 
 from brokerdemo.cluster.external.requirements import NEEDS
 from brokerdemo.cluster.up_options import KAFKA_VERSIONS, TopicSpec, UpOptions, by_precedence, parse_load
-from brokerdemo.common.durations import parse_ms
+from brokerdemo.common.durations import format_ms, parse_ms
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.plurals import plural
-from brokerdemo.observe.metrics import BUILT_IN, OF_READERS, Kind
+from brokerdemo.observe.metrics import BUILT_IN, OF_ALERTS, OF_READERS, Kind
 from brokerdemo.scenario.script import run_if_only_declared
 from brokerdemo.scenario.thresholds import Threshold, kind_of, parse_all
+from brokerdemo.testing.harness.alerts.rules import SCRAPE_INTERVAL, AlertOptions
 from brokerdemo.testing.harness.control.cluster_arguments import FIELDS, check_names, options_of, reason_of
 from brokerdemo.testing.harness.control.cluster_spec import ClusterSpec
 from brokerdemo.testing.judge.verdict import parse_accepted
@@ -39,6 +41,7 @@ _UNLIKE_KAFKA = {
 _OWN_ARGUMENTS = (
     *("thresholds", "external_thresholds", "metrics", "accept", "vary"),
     *("repeat", "timeout", "settings", "away", "needs", "readers", "group_protocol"),
+    *("alerts", "alert_labels", "scrape_interval"),
 )
 DECLARED = "__scenarios__"
 """The global variable in which `discovery.load_file` collects the declarations of a file."""
@@ -87,22 +90,26 @@ class Scenario:
     has_default_timeout: bool = field(default=False, repr=False)
     declared_readers: int | None = field(default=None, repr=False)
     declared_protocol: GroupProtocol | None = field(default=None, repr=False)
+    alerts: AlertOptions = field(default=AlertOptions((), parse_ms(SCRAPE_INTERVAL)), repr=False)
+    """The alert rules that Prometheus evaluates, if there are any `files`."""
 
     def __post_init__(self) -> None:
         if self.declared_readers not in (None, *range(READERS_MAX + 1)):
             raise ValueError(f"readers={self.declared_readers!r}: choose a number up to {READERS_MAX}")
         if self.declared_protocol not in (None, "classic", "consumer"):
             raise ValueError(f"group_protocol={self.declared_protocol!r}: choose classic or consumer")
+        implied: dict[str, Any] = {"metrics": True, "like_kafka": True} if self.alerts.files else {}
         try:
-            object.__setattr__(self, "spec", ClusterSpec(UpOptions(**self.up_fields)))
+            object.__setattr__(self, "spec", ClusterSpec(UpOptions(**implied | dict(self.up_fields))))
         except ClusterError as error:
             raise ValueError(reason_of(error)) from None
 
     def with_behaviour(self, *, defaults: Mapping[str, Any], overrides: Mapping[str, Any]) -> Scenario:
         """Return a copy with further `up_fields`. The `defaults` yield to the declaration, and it to `overrides`."""
-        if not by_precedence(command_line=overrides, declared=self.up_fields, environment=defaults).get("like_kafka"):
+        chosen = by_precedence(command_line=overrides, declared=self.up_fields, environment=defaults)
+        if not chosen.get("like_kafka", self.alerts.files):
             # The timing of the environment only adjusts Kafka's.
-            defaults = {name: value for name, value in defaults.items() if name == "kafka_version"}
+            defaults = {name: value for name, value in defaults.items() if name in ("kafka_version", "like_kafka")}
         return replace(
             self, up_fields=by_precedence(command_line=overrides, declared=self.up_fields, environment=defaults)
         )
@@ -181,6 +188,8 @@ class Scenario:
     @property
     def inapplicable(self) -> ClusterError | None:
         """Why the scenario cannot run on the cluster that it describes, or None if it can."""
+        if "alerts" in self.needs and not self.alerts.files:
+            return ClusterError(Code.USAGE, f"{self.name} needs alert rules", "it shows which fire", "--alerts FILE")
         return unlike_kafka(self.name, self.needs) if self.like_kafka else None
 
     @property
@@ -200,6 +209,8 @@ class Scenario:
             parts += [plural(self.readers, "reader"), f"{self.group_protocol} protocol"]
         if self.kafka_version:
             parts.append(f"{'like ' if self.like_kafka else ''}Kafka {self.kafka_version}")
+        if self.alerts.files:
+            parts.append(f"scrapes every {format_ms(self.alerts.interval_ms)}")
         return ", ".join(parts)
 
     @property
@@ -246,7 +257,7 @@ def scenario(
     load: str = "0",
     coordination: int = 1,
     thresholds: Mapping[str, str | Sequence[str]] | None = None,
-    metrics: Mapping[str, Kind] | None = None,
+    metrics: Mapping[str, Kind] | bool | None = None,
     repeat: int = 1,
     seed: int = 42,
     timeout: str | None = None,
@@ -260,6 +271,9 @@ def scenario(
     accept: str | Collection[str] = (),
     readers: int | None = None,
     group_protocol: GroupProtocol | None = None,
+    alerts: str | os.PathLike[str] | list[str] | None = None,
+    alert_labels: Mapping[str, str] | None = None,
+    scrape_interval: str = SCRAPE_INTERVAL,
     **cluster: Any,
 ) -> Callable[[Story], Scenario]:
     """Declare a scenario. Use it to decorate an async function that takes a `Cluster`.
@@ -279,6 +293,7 @@ def scenario(
         coordination: The number of coordination servers. Use 3 for an ensemble.
         thresholds: Maps metric names to one or more expressions, such as `{"recovery_ms": "max<500"}`.
         metrics: Declares custom metrics for `Cluster.metric`. Maps each name to `"ms"`, `"count"` or `"rate"`.
+            True is the option `--metrics` of the cluster.
         repeat: The number of runs, each on a new cluster.
         seed: The seed for the choice of the first controller and of `"random"` targets.
         timeout: The timeout for the function in each run. The default is 2 min, or more if failovers are slow.
@@ -295,7 +310,8 @@ def scenario(
             controller that is a broker. No external cluster has `"network"`, `"disk"`, `"requests"`, `"watch"`,
             `"coordination"`, `"resize"` or `"replica_moves"`. Without an entry, a call is refused when it is made.
             A scenario does not run with `like_kafka` if it needs the `"scrub"` for damaged logs, or the
-            `"log_comparison"` before an election after a possible loss.
+            `"log_comparison"` before an election after a possible loss. One that needs `"alerts"` is skipped without
+            rules.
         like_kafka: Use the defaults of Apache Kafka 4, also for `session_timeout`, `certificates` and `kafka_version`.
             By default, `scenario run` takes the switch from the environment or brokerdemo.toml.
         vary: Maps names to lists of values, as `--vary` does. The scenario runs with each combination, and pytest
@@ -305,6 +321,9 @@ def scenario(
         readers: The number of consumers in a group that reads the load. A threshold on their metrics, or a
             `group_protocol`, starts two. With Kafka's timing, they have the default timeouts of the Java consumer.
         group_protocol: The readers' protocol: `"classic"`, which is the default, or `"consumer"` (KIP-848).
+        alerts: One or more files of Prometheus rules, relative to the scenario's file. They imply `like_kafka`.
+        alert_labels: Labels to add to all series, because the rules select by them.
+        scrape_interval: How often Prometheus scrapes the cluster, and evaluates the rules.
         **cluster: The other options of `brokerdemo up` that describe a cluster, such as `racks` or `observers`.
 
     Returns:
@@ -334,8 +353,10 @@ def scenario(
         "seed": seed,
         "kafka_version": kafka_version,
         "like_kafka": like_kafka,
+        "metrics": True if metrics is True else None,
     }
-    own = dict(metrics or {})
+    own = {} if isinstance(metrics, bool) else dict(metrics or {})
+    rule_files = [alerts] if isinstance(alerts, str | os.PathLike) else alerts or []
     _check_metrics(own)
     _check_varied(vary or {})
 
@@ -343,6 +364,8 @@ def scenario(
         if not inspect.iscoroutinefunction(story):
             raise ValueError(f"{getattr(story, '__name__', story)!r} must be an async function that takes a Cluster")
         run_if_only_declared(story, caller=sys._getframe(1))
+        file = Path(inspect.getsourcefile(story) or "?")
+        paths = tuple(file.absolute().parent / name for name in rule_files)
         declared = Scenario(
             name=story.__name__,
             story=story,
@@ -351,7 +374,7 @@ def scenario(
             metrics=own,
             repeat=repeat,
             timeout_ms=parse_ms(TIMEOUT if timeout is None else timeout),
-            file=Path(inspect.getsourcefile(story) or "?"),
+            file=file,
             settings=dict(settings or {}),
             away=away,
             needs=tuple(needs),
@@ -362,6 +385,7 @@ def scenario(
             has_default_timeout=timeout is None,
             declared_readers=readers,
             declared_protocol=group_protocol,
+            alerts=AlertOptions(paths, parse_ms(scrape_interval), alert_labels or {}),
         )
         if DECLARED in story.__globals__:  # only `load_file` collects the declarations
             story.__globals__[DECLARED].append(declared)
@@ -371,8 +395,9 @@ def scenario(
 
 
 def _check_needs(needs: Collection[str]) -> None:
-    if unknown := [need for need in needs if need not in (*NEEDS, *_UNLIKE_KAFKA)]:
-        raise ValueError(f"needs={unknown[0]!r}: choose from {', '.join((*NEEDS, *_UNLIKE_KAFKA))}")
+    known = (*NEEDS, *_UNLIKE_KAFKA, "alerts")
+    if unknown := [need for need in needs if need not in known]:
+        raise ValueError(f"needs={unknown[0]!r}: choose from {', '.join(known)}")
 
 
 def unlike_kafka(subject: str, needs: Collection[str]) -> ClusterError | None:
@@ -393,8 +418,8 @@ def _check_cluster_arguments(cluster: Mapping[str, Any]) -> None:
 
 
 def _check_metrics(metrics: Mapping[str, Kind]) -> None:
-    # A scenario without readers may measure its own consumers under the same names.
-    if clash := sorted(metrics.keys() & (BUILT_IN.keys() - OF_READERS)):
+    # A scenario without readers or rules may measure its own under the same names.
+    if clash := sorted(metrics.keys() & (BUILT_IN.keys() - {*OF_READERS, *OF_ALERTS})):
         raise ValueError(f"metrics: {', '.join(clash)} is measured by every run already; choose another name")
     if unknown := [name for name, kind in metrics.items() if kind not in get_args(Kind)]:
         raise ValueError(f"metrics: the kind of {unknown[0]} must be one of {', '.join(get_args(Kind))}")

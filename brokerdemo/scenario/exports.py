@@ -42,12 +42,14 @@ def _test_suite(result: Result) -> Suite:
     story = story or next((run.trouble for run in result.runs if run.trouble), None)
     tag: CaseResult = "" if story is None else "error" if story.kind in ("could_not_run", "not_judged") else "failure"
     accepted = [f"accepted: {sentence}" for sentence in result.accepted().values()]
-    output = "\n".join([*report.metric_lines(result, result.samples()), *accepted])
+    output = "\n".join([*report.metric_lines(result, result.samples()), *report.alert_lines(result), *accepted])
     others = [f"run {run.number}: {run.trouble.message}" for run in result.runs if run.trouble and run.trouble != story]
     cases = [_case("story", tag, "\n\n".join([story.message, *others]) if story else "", took_s, output)]
     cases += [_threshold_case(result, verdict) for verdict in result.verdicts]
     for verdict in result.skipped_verdicts():
         cases.append(_case(verdict.threshold.label, "skipped", f"{report.SKIPPED}; {_measured(result, verdict)}"))
+    not_judged = {name: why for run in result.runs if run.alerts for name, why in run.alerts["not_judged"].items()}
+    cases += [_case(f"alert {name}", "skipped", f"not judged: {why}") for name, why in not_judged.items()]
     if result.not_restored:
         cases.append(_case("cleanup", "error", result.not_restored))
     properties = {"seed": result.seed, "repeat": result.repeat, **result.environment}
@@ -120,6 +122,8 @@ def markdown(results: Sequence[Result]) -> str:
         blocks.append(_pipe_table(["scenario", "threshold", "value", "verdict"], "llrl", thresholds))
     for result in results:
         blocks += map(_code, report.soak_lines(result))
+        if alerts := report.alert_lines(result):
+            blocks += [_code(result.name), "\n".join(f"    {line}" for line in alerts)]  # an indented block of code
         if result.trouble or result.accepted() or result.warnings():
             blocks.append(_code(report.verdict_line(result, lambda text, _role: text)))
     return "\n\n".join([*blocks, *map(_code, report.code_lines(results))]) + "\n"

@@ -133,6 +133,9 @@ def _summary(results: Sequence[Result], options: RunOptions) -> str:
     has_picture = len(results) > 1 or results[0].soak is not None
     tables = tables_of(results) if has_picture or len(results[0].runs) > 1 else []
     parts = [*_about(results, options), *(it for table in tables for it in _table(table, has_links=len(results) > 1))]
+    if alerts := [_text(line) for line in report.alert_lines(results[0]) if len(results) == 1]:
+        parts.append(f"<pre>{'\n'.join(alerts)}</pre>")
+        has_picture = True
     if has_picture and picture.is_available():
         data = base64.b64encode(picture.drawn(results, "svg")).decode()
         parts.append(f'<img alt="A chart of these results" src="data:image/svg+xml;base64,{data}">')

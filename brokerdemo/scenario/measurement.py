@@ -11,7 +11,7 @@ from itertools import zip_longest
 
 import trio
 
-from brokerdemo.common.durations import NS_PER_MS
+from brokerdemo.common.durations import NS_PER_MS, NS_PER_S
 from brokerdemo.common.errors import ClusterError
 from brokerdemo.common.event_types import RecordsChecked
 from brokerdemo.common.plurals import plural
@@ -20,7 +20,7 @@ from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.observe.model.cluster_model import ClusterModel
 from brokerdemo.observe.model.outages import Outages
 from brokerdemo.observe.model.reassignment import reassignments_of
-from brokerdemo.scenario import balance, doubts, findings, hidden_outages, reading
+from brokerdemo.scenario import alerting, balance, doubts, findings, hidden_outages, reading
 from brokerdemo.scenario.declare import Scenario
 from brokerdemo.scenario.run import Run, Trouble
 from brokerdemo.scenario.scenario_cluster import LAST_CHECK_WITHIN_MS, ScenarioCluster
@@ -50,6 +50,7 @@ class Measurement:
         self._needs_share = is_soak or any(threshold.metric == "writable_share" for threshold in scenario.thresholds)
         self._has_readers = bool(scenario.readers)
         self._groups = list(dict.fromkeys(threshold.group for threshold in scenario.thresholds if threshold.group))
+        self._monitor = cluster._monitor if scenario.alerts.files else None
         self._final_check: RecordsChecked | None = None
         self._since_ns = time.monotonic_ns()
         cluster._began_ns = self._since_ns
@@ -73,9 +74,10 @@ class Measurement:
     async def finish(self) -> None:
         """Heal the cluster and record the metrics. This is shielded from cancellation."""
         if sys.exception() is not None:  # after Ctrl-C, nobody wants to wait for a consumer's session timeout
-            self._has_readers, self._groups = False, []
+            self._has_readers, self._groups, self._monitor = False, [], None
         within_s = MEASURE_WITHIN_S + 3 * self._cluster._patience_ms / 1000
         within_s += (2 * self._has_readers + len(self._groups)) * self._cluster._timeout_ms(LONGEST) / 1000
+        within_s += 3 * self._monitor.history.gap_ns / NS_PER_S + MEASURE_WITHIN_S if self._monitor else 0
         with trio.CancelScope(shield=True, deadline=trio.current_time() + within_s) as scope:
             try:
                 await self._measure()
@@ -99,6 +101,8 @@ class Measurement:
         await self._note_catching_up(unhealed)
         cluster._is_cleaning_up = True
         check = await self._heal()
+        if self._monitor:
+            await alerting.note(run, self._scenario, cluster, self._monitor)
         why_unread = ""
         if self._has_readers:
             why_unread, self.lags = await reading.note_deliveries(run, cluster)

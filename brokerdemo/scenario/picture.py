@@ -4,7 +4,7 @@ import importlib.util
 import io
 import textwrap
 import warnings
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from itertools import cycle
 from typing import Any, Final
 
@@ -15,6 +15,7 @@ lazy from matplotlib.figure import Figure
 from brokerdemo.common.visible_text import visible_line
 from brokerdemo.faults.kinds import GROUPS
 from brokerdemo.scenario import comparison, report
+from brokerdemo.scenario.alert_report import harm_ms
 from brokerdemo.scenario.failover_stages import STAGES
 from brokerdemo.scenario.intervals import CONFIDENCE_MIN
 from brokerdemo.scenario.result import Result
@@ -68,6 +69,8 @@ def drawn(results: Sequence[Result], file_format: str) -> bytes:
         figure = Figure(layout="constrained")
         if all(result.soak for result in results):
             _draw_soaks(figure, results)
+        elif len(results) == 1 and (reports := [run.alerts for run in results[0].worst_runs() if run.alerts]):
+            _draw_alerts(figure, reports[0])
         else:
             _draw_tables(figure, tables_of(results))
         handles = {
@@ -168,6 +171,24 @@ def _verdict_lines(result: Result) -> list[str]:
     reasons += [f"and {len(verdicts) - _THRESHOLDS_MAX} more"] * (len(verdicts) > _THRESHOLDS_MAX)
     texts = [": ".join([verdict_word(result), *reasons[:1]]), *reasons[1:]]
     return [line for text in texts for line in textwrap.wrap(visible_line(text), _CAPTION_WIDTH, max_lines=5)]
+
+
+def _draw_alerts(figure: Figure, alerts: Mapping[str, Any]) -> None:
+    """Draw a row for the waits of the clients and one for each rule that was active, below the names of the faults."""
+    names = list(dict.fromkeys(name for name, *_ in alerts["spans"]))
+    figure.set_size_inches(_WIDTH_IN, 2.8 + 0.3 * len(names))
+    axes = figure.subplots()
+    axes.set_yticks(range(len(names) + 1), ["clients", *(visible_line(name)[:_CAPTION_WIDTH] for name in names)])
+    axes.set(ylim=(len(names) + 0.5, -0.5), xlabel="seconds since the first fault")
+    starts_s = [fault["began_ms"] / 1000 for fault in alerts["faults"]]
+    titles = [visible_line(fault["name"])[:_CAPTION_WIDTH] for fault in alerts["faults"]]
+    axes.secondary_xaxis("top").set_xticks(starts_s, titles, ha="left", rotation=35, rotation_mode="anchor")
+    axes.vlines(starts_s, -0.5, len(names) + 0.5, color=_PLAIN, linestyle="dashed")
+    axes.barh(0, [harm_ms(fault) / 1000 for fault in alerts["faults"]], 0.6, starts_s, color=_INK, label="longest wait")
+    for state, colour, column in ("pending", _COLOURS[0], 1), ("firing", _ALARM, 2):
+        for span in (span for span in alerts["spans"] if span[column] is not None):
+            began_s, ended_s = span[column] / 1000, span[3] / 1000
+            axes.barh(names.index(span[0]) + 1, ended_s - began_s, 0.6, began_s, color=colour, label=state)
 
 
 def _draw_soaks(figure: Figure, results: Sequence[Result]) -> None:

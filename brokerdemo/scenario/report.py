@@ -15,7 +15,7 @@ from brokerdemo.observe.statements import answers
 from brokerdemo.observe.statements.wording import say
 from brokerdemo.observe.timeline import role_of, summary_of
 from brokerdemo.observe.waterfall import Paint
-from brokerdemo.scenario import comparison
+from brokerdemo.scenario import alert_report, comparison
 from brokerdemo.scenario.result import Result
 from brokerdemo.scenario.run import INTERRUPTED, Kind, Run
 from brokerdemo.scenario.thresholds import Sample, ThresholdVerdict, aggregate, counts_of, is_maximum, shown, unit_of
@@ -85,7 +85,9 @@ def _shown_metrics(result: Result) -> list[str]:
     scenario = result.scenario
     judged = [threshold.metric for threshold in scenario.thresholds]
     own = [*scenario.metrics, *(OF_READERS if scenario.readers else ())]
-    return list(dict.fromkeys([*(judged or _RECOVERY_TIMES), *own, *([] if judged else BUILT_IN)]))
+    return list(
+        dict.fromkeys([*(judged or _RECOVERY_TIMES), *own, *([] if judged or scenario.alerts.files else BUILT_IN)])
+    )
 
 
 def verdict_line(result: Result, paint: Paint) -> str:
@@ -168,6 +170,7 @@ def lines(result: Result, paint: Paint) -> list[str]:
         *_conditions(result),
         *changes(result),
         *([] if result.soak else _answers(result, paint)),
+        *alert_lines(result),
         *_problems(result, paint),
     ]
 
@@ -175,8 +178,14 @@ def lines(result: Result, paint: Paint) -> list[str]:
 def variant_lines(result: Result, paint: Paint) -> list[str]:
     """Format what the table of an experiment does not say about one of its results. That is often nothing."""
     rows = [] if result.could_not_run else [_verdict_line(result, it, paint) for it in result.verdicts if not it.passed]
-    rows += [*_stage_changes(result), *_problems(result, paint)]
+    rows += [*_stage_changes(result), *alert_lines(result), *_problems(result, paint)]
     return [paint(result.name, "strong"), *rows] if rows else []
+
+
+def alert_lines(result: Result) -> list[str]:
+    """Format the table of the alerts of each run."""
+    titles = {run.number: f"ALERTS OF RUN {run.number}" if len(result.runs) > 1 else "ALERTS" for run in result.runs}
+    return [it for run in result.runs if run.alerts for it in (titles[run.number], *alert_report.lines(run.alerts))]
 
 
 def soak_lines(result: Result) -> list[str]:

@@ -39,6 +39,11 @@ def _run_words(results: Sequence[Result], failed: Sequence[int], options: RunOpt
     for text in options.thresholds:
         if len(results) > 1 or not parse_flag(text).is_ratio:
             yield from ("--threshold", text)
+    if (alerts := result.scenario.alerts).files:
+        labels = map("=".join, alerts.labels.items())
+        given = {"alerts": alerts.files, "alert-label": labels, "targets": filter(None, [alerts.targets])}
+        yield from (word for option, values in given.items() for value in values for word in (f"--{option}", value))
+        yield from ("--scrape-interval", format_ms(alerts.interval_ms))
     for finding in sorted(options.accept):
         yield from ("--accept", finding)
 

@@ -105,6 +105,7 @@ class Run:
     outages: list[RunOutage] = field(default_factory=list)
     drill: DrillReport | None = None
     """What the run has done to an external cluster."""
+    alerts: dict[str, Any] | None = None
     before: State | None = None
     """The state of the cluster before the run's first event."""
 
@@ -186,6 +187,8 @@ class Run:
         }
         if spreads := {metric: it[0].spread for metric, it in self.samples.items() if it[0].spread}:
             row["spreads"] = spreads
+        if self.alerts:
+            row["alerts"] = self.alerts
         return row if self.drill is None else {**row, "drill": self.drill}
 
     @classmethod

@@ -18,7 +18,7 @@ import random
 import sys
 import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -33,16 +33,18 @@ from brokerdemo.common.errors import ClusterError, is_interruption
 from brokerdemo.common.syntax_trees import is_method_call, nodes_of
 from brokerdemo.kafka.client.undo import Journal
 from brokerdemo.kafka.errors import KafkaError
-from brokerdemo.observe.metrics import BUILT_IN
-from brokerdemo.scenario import earlier_records, external_run, hidden_outages, mistakes, reading
+from brokerdemo.observe.metrics import BUILT_IN, OF_ALERTS
+from brokerdemo.scenario import alerting, earlier_records, external_run, hidden_outages, mistakes, reading
 from brokerdemo.scenario.declare import Scenario, unlike_kafka
 from brokerdemo.scenario.measurement import Measurement
 from brokerdemo.scenario.result import Result, environment_of, environment_of_running
 from brokerdemo.scenario.run import INTERRUPTED, Run, Trouble
 from brokerdemo.scenario.scenario_cluster import ScenarioCluster
 from brokerdemo.scenario.soak import Soak
-from brokerdemo.scenario.thresholds import ThresholdError, parse_all
+from brokerdemo.scenario.thresholds import ThresholdError, parse_all, without_tags
 from brokerdemo.scenario.variants import varied_options
+from brokerdemo.testing.harness.alerts.monitor import Monitor
+from brokerdemo.testing.harness.alerts.rules import Rules
 from brokerdemo.testing.harness.control.cluster import Cluster
 from brokerdemo.testing.harness.control.cluster_spec import ClusterSpec, open_cluster
 from brokerdemo.testing.harness.fixtures.evidence_folder import keep_logs
@@ -101,6 +103,7 @@ class Runner:
         if options.self_test and not scenario.thresholds:
             where = " for an external cluster or --like-kafka" if skipped else ""
             raise ThresholdError(f"{scenario.name} has no thresholds{where}: there is no gate to test")
+        self._rules = _rules_of(scenario, options)
         seed = scenario.seed if options.seed is None else options.seed
         self.result = Result(
             scenario, seed, repeat, directory, environment_of(scenario), self_test=options.self_test, skipped=skipped
@@ -158,7 +161,9 @@ class Runner:
                 run.up_ms = round((time.monotonic() - began) * 1000, 1)
                 cluster._protected_topics = self._protected_topics
                 restoring = partial(_restoring, run, self.result.scenario, work)
-                trio.run(restoring if self._spec.is_running else work, cluster)
+                cluster._monitor = Monitor(cluster, self._rules) if self._rules else None
+                with closing(cluster._monitor) if cluster._monitor else nullcontext():
+                    trio.run(restoring if self._spec.is_running else work, cluster)
         except ClusterError as error:
             phase = "heal" if run.story_ms else "setup"
             run.trouble = run.trouble or Trouble("could_not_run", phase, str(error))
@@ -227,6 +232,8 @@ class Runner:
             await _prepare(scenario, cluster)
             if cluster.like_kafka and (error := unlike_kafka(scenario.name, scenario.needs)):  # as with `--on`
                 raise error
+            if cluster._monitor:
+                await cluster._monitor.__aenter__()
             measurement = Measurement(run, scenario, cluster, await cluster.now(), is_soak=course is not None)
         except (AssertionError, ClusterError) as error:
             run.trouble = Trouble("could_not_run", "steady state before", str(error))
@@ -242,6 +249,8 @@ class Runner:
                 run.trouble = await _call(scenario, cluster, _timeout_ms(scenario, cluster))
                 if run.trouble is None:
                     await _outlast_limits(scenario, cluster)
+                if run.trouble is None and self._rules and cluster._monitor:
+                    await alerting.outlast_limits(scenario, cluster, cluster._monitor)
         except ClusterError as error:
             aborted = Trouble("could_not_run", "story", str(error))
         finally:
@@ -290,6 +299,23 @@ def _spec_of(scenario: Scenario, options: RunOptions) -> ClusterSpec:
     with suppress(ClusterError):  # the first run reports a cluster that does not respond
         return ClusterSpec.of_running(options.cluster)
     return replace(spec, is_running=True).changed(name=options.cluster)
+
+
+def _rules_of(scenario: Scenario, options: RunOptions) -> Rules | None:
+    """Check the scenario's alert rules, and the thresholds and options that concern them."""
+    limits = [it for it in scenario.thresholds if without_tags(it.metric) in OF_ALERTS - scenario.metrics.keys()]
+    if limits and not scenario.alerts.files:
+        raise ThresholdError(f"{limits[0].label} needs alert rules: add --alerts FILE")
+    if not scenario.alerts.files:
+        return None
+    if options.for_ms or options.against:
+        raise ThresholdError("alert rules cannot be combined with --for or --against: use --repeat or --vary")
+    if options.external and not scenario.alerts.targets:
+        raise ThresholdError("alert rules need the endpoints of an external cluster: add --targets FILE")
+    loaded = Rules(scenario.alerts)
+    for name in filter(None, (limit.alert for limit in limits)):
+        loaded.check_name(name)
+    return loaded
 
 
 def _record(scenario: Scenario, run: Run, metric: str, value: float | None, fault: str) -> None:

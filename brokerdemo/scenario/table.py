@@ -276,7 +276,9 @@ def _other_columns(main: str, sources: Sequence[_Source]) -> list[Column]:
         columns += [Column(metric, _USUAL_AGGREGATION[kind]) for metric, kind in scenario.metrics.items()]
         columns += [Column(it.metric, RATIO) for it in scenario.thresholds if it.is_ratio and not it.fault_kind]
         columns += [Column(metric, "max") for metric in ("caught_up_ms", "peak_lag") if source.values(metric)]
-        columns += [Column(it.metric, it.aggregation) for it in scenario.thresholds if it.group and not it.fault_kind]
+        columns += [
+            Column(it.metric, it.aggregation) for it in scenario.thresholds if "{" in it.metric and not it.fault_kind
+        ]
         if source.fault_kind and source.values("unavailable_ms"):
             columns.append(Column("unavailable_ms", "max"))
     of_variants = [source for source in sources if source.result.scenario.variant and not source.fault_kind]

@@ -19,7 +19,7 @@ from itertools import accumulate
 from typing import Final
 
 from brokerdemo.faults.kinds import GROUPS
-from brokerdemo.observe.metrics import BUILT_IN, OF_GROUPS, Kind
+from brokerdemo.observe.metrics import BUILT_IN, OF_ALERTS, OF_GROUPS, Kind
 from brokerdemo.scenario.intervals import Estimate
 
 RATIO: Final = "ratio"
@@ -29,7 +29,7 @@ _EXPRESSION = re.compile(
     r"\s*(?P<op><=|>=|==|!=|<|>)\s*(?P<number>\S+?)\s*(?P<unit>ms|s|m|%)?\s*"
 )
 _NAME = re.compile(
-    r"(?P<metric>.*?)(\{\s*(?P<fault_kind>[^{}]*?)\s*((?<=[{\s,])group=(?P<group>.+?)\s*)?\})?", re.DOTALL
+    r"(?P<metric>.*?)(\{\s*(?P<fault_kind>[^{}]*?)\s*((?<=[{\s,])(?P<tag>group|alert)=(?P<of>.+?)\s*)?\})?", re.DOTALL
 )
 _UNITS: Final[Mapping[str, int | Decimal]] = {"": 1, "ms": 1, "s": 1000, "m": 60_000, "%": Decimal("0.01")}
 _OPERATORS: Mapping[str, Callable[[float, float], bool]] = {
@@ -68,6 +68,8 @@ class NoValue:
     fault: str = ""
     at_least_ms: float | None = None
     """If it is the length of something that had not ended: how long that had lasted."""
+    is_judged: bool = True
+    """False if its absence is no evidence against the threshold."""
 
     def as_json(self) -> dict[str, object]:
         return {"fault": self.fault, "why": self.why} | ({"at_least_ms": self.at_least_ms} if self.at_least_ms else {})
@@ -94,9 +96,14 @@ class Threshold:
         return self.metric.partition("{group=")[2].removesuffix("}")
 
     @property
+    def alert(self) -> str:
+        """The name of the alert that the threshold is about, or "". It is a part of `metric`."""
+        return self.metric.partition("{alert=")[2].removesuffix("}")
+
+    @property
     def name(self) -> str:
         """The metric as it was written, such as `writable_ms{kill}`."""
-        if self.fault_kind and self.group:
+        if self.fault_kind and (self.group or self.alert):
             return self.metric.replace("{", f"{{{self.fault_kind},", 1)
         return f"{self.metric}{{{self.fault_kind}}}" if self.fault_kind else self.metric
 
@@ -162,6 +169,11 @@ def for_group(metric: str, group: str) -> str:
     return f"{metric}{{group={group}}}"
 
 
+def for_alert(metric: str, alert: str) -> str:
+    """Return the name under which a metric of one alert is recorded, or that of all alerts."""
+    return f"{metric}{{alert={alert}}}" if alert else metric
+
+
 def without_tags(name: str) -> str:
     return name.partition("{")[0]
 
@@ -191,13 +203,15 @@ def parse_threshold(name: str, expr: str) -> Threshold:
         raise ThresholdError(f"{name}: p({rank}) does not exist: write p(0.1) to p(100)")
     if rank is not None and 0.5 <= float(rank) < 1:  # as a percentile, it would let nearly any result pass
         raise ThresholdError(f"{name}: p({rank}) looks like a quantile: write it as a percentile, such as p(99)")
-    metric, group, fault_kind = named["metric"], named["group"], (named["fault_kind"] or "").rstrip(", ")
-    if group and metric not in OF_GROUPS:
+    metric, tag, fault_kind = named["metric"], named["tag"], (named["fault_kind"] or "").rstrip(", ")
+    if tag == "alert" and metric not in OF_ALERTS:
+        raise ThresholdError(f"{name}: the metrics of an alert are {' and '.join(OF_ALERTS)}")
+    if tag == "group" and metric not in OF_GROUPS:
         raise ThresholdError(f"{name}: of your own group, the brokers can measure only {', '.join(OF_GROUPS)}")
-    if fault_kind not in GROUPS and (fault_kind or (name != metric and not group)):
+    if fault_kind not in GROUPS and (fault_kind or (name != metric and not tag)):
         raise ThresholdError(f"{name}: there is no such kind of fault; there are {', '.join(GROUPS)}")
     return Threshold(
-        metric=for_group(metric, group) if group else metric,
+        metric=f"{metric}{{{tag}={named['of']}}}" if tag else metric,
         expr=expr.strip(),
         aggregation=f"p({rank})" if rank else parts["aggregation"],
         percentile=float(rank or 0),
@@ -318,10 +332,10 @@ def judge(
     if not samples and not missing and threshold.fault_kind:
         note = f"there was no fault of the kind {threshold.fault_kind}"
         return ThresholdVerdict(threshold, None, 0, passed=False, note=note, is_judged=False)
+    is_undecided = bool(missing) and not any(it.is_judged for it in missing)
     if not samples:
-        return ThresholdVerdict(
-            threshold, None, 0, passed=False, note="; ".join(notes) or "nothing in the run measured it"
-        )
+        note = "; ".join(notes) or "nothing in the run measured it"
+        return ThresholdVerdict(threshold, None, 0, passed=False, note=note, is_judged=not is_undecided)
     value = aggregate(threshold.aggregation, samples, kind)
     counts = counts_of(samples)
     if threshold.percentile and is_maximum(counts, threshold.percentile):
@@ -329,11 +343,12 @@ def judge(
     pick = min if threshold.op in (">", ">=") else max
     worst = pick(samples, key=lambda sample: sample.value)
     passed = not missing and threshold.is_met_by(value)
-    return ThresholdVerdict(threshold, value, counts.total(), passed, "; ".join(notes), worst)
+    is_judged = not (is_undecided and threshold.is_met_by(value))
+    return ThresholdVerdict(threshold, value, counts.total(), passed, "; ".join(notes), worst, is_judged)
 
 
 def missing_note(missing: Sequence[NoValue], measured: int) -> str:
-    first = max(missing, key=lambda it: it.at_least_ms or 0)
+    first = max(missing, key=lambda it: (it.is_judged, it.at_least_ms or 0))
     of = f"{len(missing)} of {measured + len(missing)} values missing"
     return f"{of}: run {first.run}{f', fault {first.fault}' if first.fault else ''}: {first.why}"
 

@@ -92,15 +92,20 @@ class Deliveries:
     def caught_up_ms(self, began_ns: int, writable_ns: int, next_ns: int | None) -> float:
         """Return the time from a fault until the readers had caught up. Call this once nothing is `unread`.
 
-        That is when they have read all records that were due until clients could write again, and all those before the
-        next fault that took longer than `STALL_NS`. So a second stall, as in a later rebalance, counts too.
+        That is when they have read all records that were due until clients could write again, and all those that had
+        waited for `STALL_NS` before the next fault. So a second stall, as in a later rebalance, counts too.
         """
         behind = (
             read_ns
             for due_ns, read_ns in zip(self._due_ns, self._read_ns, strict=True)
-            if due_ns <= writable_ns or (read_ns - due_ns > STALL_NS and due_ns < (next_ns or math.inf))
+            if due_ns <= writable_ns or min(read_ns, next_ns or math.inf) - due_ns > STALL_NS
         )
         return round(max(0, max(behind, default=0) - began_ns) / NS_PER_MS, 3)
+
+    def longest_wait_ms(self, began_ns: int, ended_ns: int) -> float:
+        """Return the longest time until a record was read, among those that were read in this period."""
+        times = zip(self._due_ns, self._read_ns, strict=True)
+        return max((read - due for due, read in times if began_ns <= read < ended_ns), default=0) / NS_PER_MS
 
     def end_period(self, written: dict[int, int], now_ns: int) -> Delivered:
         """Return the figures since the last call, and forget them. The records of `written` should have been read."""

@@ -34,6 +34,7 @@ class ReadersReply(TypedDict, total=False):
     problem: str
     """Why the request has not succeeded."""
     caught_up_ms: list[float]
+    longest_wait_ms: float
     delivered: Delivered
 
 
@@ -62,7 +63,7 @@ class Readers:
         self._progress = trio.lowlevel.ParkingLot()
 
     async def serve(self, action: str, arguments: Mapping[str, Any]) -> ReadersReply:
-        actions: list[Any] = [self.start, self.add, self.kill, self.stop, self.catch_up, self.end_period]
+        actions: list[Any] = [self.start, self.add, self.kill, self.stop, self.catch_up, self.waits, self.end_period]
         reply: ReadersReply = await {method.__name__: method for method in actions}[action](**arguments)
         return reply
 
@@ -97,6 +98,9 @@ class Readers:
         if problem := await self._read_all(self._deliveries.written, within_ms):
             return {"problem": problem}
         return {"caught_up_ms": [self._deliveries.caught_up_ms(*fault) for fault in faults]}
+
+    async def waits(self, began_ns: int, ended_ns: int) -> ReadersReply:
+        return {"longest_wait_ms": self._deliveries.longest_wait_ms(began_ns, ended_ns)}
 
     async def end_period(self, within_ms: float) -> ReadersReply:
         """Wait as `catch_up` does, and return the figures since the last call."""

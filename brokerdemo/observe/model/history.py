@@ -8,6 +8,7 @@ from brokerdemo.observe.model.entities import Change
 from brokerdemo.observe.model.outages import OutageChange, Stall
 
 _OCCURRENCES: Final = {
+    "alert_changed",
     "broker_lost",
     "controller_resigned",
     "disk_failed",

@@ -245,6 +245,8 @@ def _of_event(event: BaseEvent, state: State) -> Listed | None:
         return t.ReplicaChanged((partition_of(event),), event["leader"], ReplicaStep.ELECTED_UNCLEANLY)
     if is_a(event, ev.RecordsGivenUp) and event["records"]:
         return t.RecordsGivenUp(tuple(event["records"]))
+    if is_a(event, ev.AlertChanged):
+        return t.AlertChanged((event["alert"],), event["state"])
     if is_a(event, ev.GroupStoodStill):
         return t.Rebalanced((event["group"],), event["ms"])
     return None

@@ -74,6 +74,11 @@ class ConfigChanged(NamedTuple):
     settings: JSON
 
 
+class AlertChanged(NamedTuple):
+    subjects: Names
+    state: str
+
+
 class TopicChanged(NamedTuple):
     subjects: Names
     exists: bool
@@ -591,6 +596,7 @@ Change = (
     | ZnodeChanged
     | ControllerElected
     | ConfigChanged
+    | AlertChanged
     | TopicChanged
     | RoleChanged
     | Voted

@@ -294,6 +294,8 @@ def _change(change: t.Change, most: int, written: Collection[str]) -> str:
         case t.ConfigChanged(paths, settings):
             pairs = (f"{name} is unset" if value is None else f"{name}={value}" for name, value in settings.items())
             return f"{some(paths, most)}: {', '.join(pairs)}"
+        case t.AlertChanged(alerts, state):
+            return f"{noun_for(len(alerts), 'alert')} {some(alerts, most)} {_inflect('[is|are]', alerts)} {state}"
         case t.TopicChanged(topics, exists):
             verb = _inflect("[is|are] created" if exists else "[is|are] deleted", topics)
             return f"{noun_for(len(topics), 'topic')} {some(topics, most)} {verb}"

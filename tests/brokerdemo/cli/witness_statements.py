@@ -259,6 +259,11 @@ def _(elected, seen):
     ]
 
 
+@checks(t.AlertChanged)
+def _(_change, _seen):
+    return False  # no Prometheus runs here; `scenario/test_alerts.py` has one
+
+
 @checks(t.ConfigChanged)
 def _(change, seen):
     wanted = {name: str(value).lower() for name, value in change.settings.items()}

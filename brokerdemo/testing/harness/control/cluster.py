@@ -10,11 +10,13 @@ waiting when the new leaders are already serving.
 """
 
 import math
+import os
 import random
 import uuid
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from contextlib import AbstractAsyncContextManager, contextmanager, nullcontext, suppress
 from functools import partial
+from pathlib import Path
 from typing import Any, Unpack, cast
 
 import trio
@@ -41,6 +43,7 @@ from brokerdemo.kafka.record_batch import CorruptBatchError
 from brokerdemo.kafka.request_faults import Rule
 from brokerdemo.observe.fault_report import FaultReport
 from brokerdemo.observe.metrics import MOMENTS, of_moments
+from brokerdemo.testing.harness.alerts.rules import SCRAPE_INTERVAL, AlertOptions, Rules
 from brokerdemo.testing.harness.clients import filler
 from brokerdemo.testing.harness.clients.watch import Watch
 from brokerdemo.testing.harness.control.readers import CaughtUp, Readers, caught_up
@@ -61,6 +64,8 @@ from brokerdemo.testing.harness.observation.waiting import Event, NotInTime, Not
 from brokerdemo.testing.harness.programs.service_options import WatchedOptions, refuse_unknown
 from brokerdemo.testing.judge.verdict import how_to_accept
 lazy from brokerdemo.cluster.external.supervisor import until_aborted
+lazy from brokerdemo.testing.harness.alerts.history import Alert, Period
+lazy from brokerdemo.testing.harness.alerts.monitor import Alerts, Monitor
 
 Record = Callable[[str, float, str], None]
 # Timeout for each restart attempt of `heal`. It retries, because a restarted broker may depend on another broker
@@ -117,6 +122,7 @@ class Cluster(ClusterObserver):
         self._absent_clients: dict[str, tuple[FaultReport, str]] = {}
         """Each fault that names a client which no broker has seen yet, with a sentence that says so."""
         self._configured_groups: set[str] = set()
+        self._monitor: Monitor | None = None
         self._stops: list[str] = []
         """The id of the report of each `restart` that has stopped a broker."""
         self._on_refresh: Callable[[], Awaitable[None]] | None = None
@@ -780,6 +786,49 @@ class Cluster(ClusterObserver):
     def metric(self, name: str, value: float) -> None:
         """Record a sample of a custom metric, declared with `@scenario(metrics=...)`."""
         self._record(name, value, "")
+
+    # --- alerts
+
+    def prometheus(
+        self, *files: str | os.PathLike[str], labels: Mapping[str, str] = {}, scrape_interval: str = SCRAPE_INTERVAL
+    ) -> AbstractAsyncContextManager[None]:
+        """Return a context manager in which Prometheus evaluates rule files. In a scenario, declare `alerts` instead.
+
+        The cluster needs the option `metrics`. The `labels` are added to all its series.
+        """
+        self._monitor = Monitor(self, Rules(AlertOptions(tuple(map(Path, files)), parse_ms(scrape_interval), labels)))
+        return self._monitor
+
+    async def alerted(self, name: str, fault: Fault | None = None, *, within: str = LONGEST) -> Alert:
+        """Wait until an alert fires that was not active before `fault`, or else before Prometheus was ready.
+
+        Raises:
+            NotInTime: If it has not fired when `within` expires.
+            ClusterError: If no rule has this name, or the rule is not judged, as when it is still pending.
+        """
+        monitor, period = self._watching(fault)
+        monitor.rules.check_name(name)
+        await monitor.until(lambda: monitor.history.fired(period, name), monitor.deadline_ns(within))
+        if fired := monitor.fired(period, name):
+            return fired[0]
+        raise NotInTime(f"the alert {name} to fire", self._timeout_ms(within), await self.events())
+
+    async def alerts(self, fault: Fault | None = None, *, cleared: bool = False) -> Alerts:
+        """Wait until each pending alert has had its chance, and return those that `alerted` would find.
+
+        With `cleared`, first give them some time to clear.
+
+        Raises:
+            ClusterError: If none has fired, but that proves nothing, as when Prometheus was not scraping.
+        """
+        monitor, period = self._watching(fault)
+        await monitor.settle(cleared=cleared)
+        return Alerts(monitor.fired(period), monitor.history.not_judged)
+
+    def _watching(self, fault: Fault | None) -> tuple[Monitor, Period]:
+        if not (self._monitor and self._monitor.history.began_ns):
+            raise ClusterError(Code.USAGE, "no alert rules are evaluated", "", "--alerts FILE, or `prometheus(FILE)`")
+        return self._monitor, Period(fault.raw["t_ns"] if fault else self._monitor.history.began_ns, over_ns=0)
 
     # --- requests to the supervisor
 

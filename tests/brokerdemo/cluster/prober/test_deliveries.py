@@ -33,8 +33,8 @@ def test_a_skipped_record_is_never_read_unless_it_comes_later():
 
 @pytest.mark.parametrize(
     ("writable_ms", "next_ms", "caught_up_ms"),
-    [(100, 2000, 0), (150, 2000, 300), (150, None, 8900)],
-    ids=["nothing was due", "the outage", "a later stall"],
+    [(100, 2000, 0), (150, 2000, 300), (150, None, 8900), (150, 3005, 300)],
+    ids=["nothing was due", "the outage", "a later stall", "due just before the next fault"],
 )
 def test_readers_have_caught_up_after_their_last_late_record(writable_ms, next_ms, caught_up_ms):
     deliveries = Deliveries(b"a")

@@ -1,0 +1,92 @@
+"""Divides a run into one period for each fault, and records what clients have felt and which alerts have fired."""
+
+import math
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from functools import partial
+
+from brokerdemo.common.durations import NS_PER_MS
+from brokerdemo.common.errors import ClusterError
+from brokerdemo.observe.model.cluster_model import ClusterModel
+from brokerdemo.scenario.alert_report import harm_ms
+from brokerdemo.scenario.declare import Scenario
+from brokerdemo.scenario.run import Run, Trouble
+from brokerdemo.scenario.scenario_cluster import ScenarioCluster
+from brokerdemo.scenario.thresholds import NoValue, for_alert
+from brokerdemo.testing.harness.alerts.history import History, Period
+from brokerdemo.testing.harness.alerts.monitor import Monitor
+from brokerdemo.testing.harness.observation.waiting import Event
+
+
+async def outlast_limits(scenario: Scenario, cluster: ScenarioCluster, monitor: Monitor) -> None:
+    """Give the alerts of the last fault their chance, which the healing would take."""
+    *_, last = _periods(cluster, await cluster.events(since=cluster._past.seq), monitor.history.began_ns)
+    for limit in scenario.thresholds:
+        if limit.metric == for_alert("alert_ms", limit.alert) and not limit.is_ratio:
+            await monitor.until(
+                partial(monitor.history.fired, last, limit.alert), last.began_ns + limit.limit * NS_PER_MS
+            )
+    await monitor.settle()
+
+
+def _periods(cluster: ScenarioCluster, events: Sequence[Event], since_ns: int) -> Iterator[Period]:
+    """Yield the period of each fault. One that begins before the cluster has recovered joins the previous one."""
+    model = ClusterModel(events, cluster._past.state.copy())
+    kinds = {it: it.kind.group or it.kind.kind for it in model.faults.values()}
+    members = kinds | {it: it.began["action"] for it in model.stops.values() if not it.is_sequel}
+    periods = [Period(it.t0_ns, it.recovered_ns, fault=it.id, name=kind) for it, kind in members.items()]
+    periods += [Period(t_ns, t_ns, name="a change of the readers") for t_ns in cluster.readers._changes_ns]
+    current, *later = sorted(it for it in periods if it.began_ns >= since_ns) or [Period(since_ns, name="no fault")]
+    for period in [*later, None]:
+        if period and period.began_ns < current.over_ns:
+            current = current._replace(over_ns=max(current.over_ns, period.over_ns))
+            continue
+        marks = [
+            str(it["label"]) for it in events if it["event"] == "mark" and since_ns < it["t_ns"] < current.began_ns
+        ]
+        yield current._replace(next_ns=period.began_ns if period else math.inf, name=[current.name, *marks][-1])
+        since_ns, current = current.began_ns, period or current
+
+
+async def note(run: Run, scenario: Scenario, cluster: ScenarioCluster, monitor: Monitor) -> None:
+    """Record the report and the metrics of the alerts, after the healing."""
+    with suppress(ClusterError):  # the history then has a gap
+        await monitor.settle(cleared=True)
+    history, now_ns, events = monitor.history, time.monotonic_ns(), await cluster.events(since=cluster._past.seq)
+    stalls = [event for event in events if event["event"] == "writes_resumed"]
+    periods = list(_periods(cluster, events, history.began_ns))
+    whole, faults = Period(periods[0].began_ns), []
+    for period in periods:
+        for name in dict.fromkeys(["", *(limit.alert for limit in scenario.thresholds)]):
+            _note_metrics(run, history, period, name, now_ns)
+        fired = history.fired(period)
+        cleared_ns = max((alert.cleared_ns or math.inf for alert in fired), default=math.inf)
+        waits_ms = [it["longest_ms"] for it in stalls if period.began_ns <= it["t_ns"] < period.next_ns]
+        bounds = {"began_ns": period.began_ns, "ended_ns": min(period.next_ns, now_ns)}
+        row: dict[str, object] = {"name": period.name, "fault": period.fault, "began_ms": whole.ms(period.began_ns)}
+        row["writes_ms"] = max(waits_ms, default=0) if scenario.load_per_s else None
+        row["reads_ms"] = (
+            (await cluster.readers._ask("waits", **bounds))["longest_wait_ms"] if scenario.readers else None
+        )
+        row["fired_ms"] = {it.name: period.ms(history.fired(period, it.name)[0].fired_ns or 0) for it in fired}
+        row["cleared_ms"] = period.ms(cleared_ns) if cleared_ns < math.inf else None
+        is_harmless = bool(scenario.load_per_s) and not harm_ms(row)
+        faults.append(row | {"not_judged": history.doubts(period, now_ns, wants_silence=is_harmless)})
+    times = ((it.name, it.pending_ns, it.fired_ns, it.cleared_ns or now_ns) for it in history.alerts)
+    times = (it for it in times if it[-1] > history.began_ns)  # the others are due to Prometheus' own start
+    spans = [[name, *(t_ns and whole.ms(t_ns) for t_ns in times_ns)] for name, *times_ns in dict.fromkeys(times)]
+    run.alerts = {"faults": faults, "spans": spans, "not_judged": history.not_judged}
+    if why := history.why_blind(whole, now_ns):
+        run.trouble = run.trouble or Trouble("not_judged", "story", why)
+
+
+def _note_metrics(run: Run, history: History, period: Period, name: str, now_ns: int) -> None:
+    fired = history.fired(period, name)
+    first_ms = period.ms(fired[0].fired_ns or 0) if fired else f"{name} has not fired" if name else "no alert has fired"
+    for metric, value in ("alert_ms", first_ms), ("alerts_fired", len({alert.name for alert in fired})):
+        key, doubts = for_alert(metric, name), history.doubts(period, now_ns, name, wants_silence=metric != "alert_ms")
+        if doubts and not fired:
+            run.missing.setdefault(key, []).append(NoValue(doubts[0], run.number, period.fault, is_judged=False))
+        else:
+            run.note(key, value, period.fault)
