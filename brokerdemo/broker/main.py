@@ -423,6 +423,7 @@ class Broker:
             live=self._live,
             metadata=self.metadata,
             cached_view=lambda: metadata.controller_view(),
+            counters=self._apis.counters,
         )
         config = ConfigWatch(zk, self._live, self._channel, partial(self._apply_settings, zk))
         metadata = MetadataWatch(

@@ -30,7 +30,6 @@ class MetricsEndpoint:
         self._apis, self._is_controller, self._is_stopping = apis, is_controller, is_stopping
         self._counters = Counters(apis.metadata.topics, apis.metadata.names)
         apis.counters = apis.replica_manager.counters = self._counters
-        apis.channel.listeners.append(self._counters.emitted)
         apis.metadata.removal_listeners.append(self._counters.forget)
 
     async def serve(self, listener: socket.socket) -> None:

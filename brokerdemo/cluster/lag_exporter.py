@@ -22,8 +22,7 @@ from brokerdemo.kafka.errors import KafkaError
 from coordination.connect_string import host_and_port
 
 TIMEOUT_S = 10.0  # Prometheus's default; it sends its actual timeout in a header
-ASKING_SHARE, COORDINATORS_SHARE = 0.8, 0.3
-"""The shares of that timeout for all requests, and for those about groups, which wait for a broker that hangs."""
+ASKING_SHARE, COORDINATORS_SHARE = 0.8, 0.3  # of that timeout: for all requests, and for those about groups
 NO_OFFSET = -1
 
 

@@ -15,6 +15,7 @@ from brokerdemo.broker.settings.model import as_text
 from brokerdemo.cli import app
 from brokerdemo.cluster.up_options import UpOptions, up_options
 from brokerdemo.common import event_types
+from brokerdemo.common.series import SERIES
 from brokerdemo.observe.metrics import BUILT_IN
 from brokerdemo.testing.harness.control.cluster_arguments import FIELDS
 from docs.reference.source import Class, Docstring, Field, Function, module, read_class, read_function
@@ -362,6 +363,11 @@ def metrics() -> Iterator[str]:
     yield table(("metric", "begins with", "ends when", "has no value if"), rows)
 
 
+def series() -> Iterator[str]:
+    rows = [(code(name), ", ".join(item.labels), item.meaning) for name, item in SERIES.items()]
+    yield table(("series", "labels", "value"), rows)
+
+
 SECTIONS: dict[str, Callable[..., Iterator[str]]] = {
     section.__name__: section
     for section in (
@@ -375,6 +381,7 @@ SECTIONS: dict[str, Callable[..., Iterator[str]]] = {
         metrics,
         objects,
         pytest_options,
+        series,
         settings,
     )
 }

@@ -11,6 +11,7 @@ import trio
 from brokerdemo.broker import migrations
 from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.main import Broker
+from brokerdemo.broker.metrics import MetricsEndpoint
 from brokerdemo.broker.replication.replica import Replica
 from brokerdemo.broker.serving.connection import PendingResponse
 from brokerdemo.broker.settings.startup import StartSettings
@@ -79,6 +80,18 @@ class BrokerDisk(Disk):
         super().before(call)
 
 
+class _CountingBroker(Broker):
+    """A broker that counts as with `--metrics`, but has no HTTP server."""
+
+    def _wire(self, *arguments: Any) -> None:
+        super()._wire(*arguments)
+        self.metrics = MetricsEndpoint(self._apis, self._is_active_controller, self._stop.is_set)
+
+    def _is_active_controller(self) -> bool:
+        """Leave out the check of the fence, which only the broker's own process may run."""
+        return self._controller_loop is not None and self._controller_loop.is_active
+
+
 class BrokerProcess(TrioProcess):
     """One incarnation of a broker. `data_losses` is how often its disk had lost data when it started."""
 
@@ -105,7 +118,11 @@ class BrokerProcess(TrioProcess):
             kafka_version=4 if cluster.parameters.like_kafka else 3,
         )
         self.channel = _TracedChannel(self, cluster)
-        self.broker = Broker(start, self.channel)
+        self.broker = _CountingBroker(start, self.channel)
+
+    @property
+    def metrics(self) -> MetricsEndpoint:
+        return self.broker.metrics
 
     @property
     def replicas(self) -> list[Replica]:

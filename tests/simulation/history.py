@@ -18,6 +18,7 @@ from .checks.error_invariants import ErrorInvariants
 from .checks.fence_invariants import FenceInvariants
 from .checks.handover_invariants import HandoverInvariants
 from .checks.marker_invariants import MarkerInvariants
+from .checks.metrics import problems_of_metrics
 from .checks.records import check_records
 from .checks.replication_invariants import ReplicationInvariants
 from .checks.response_invariants import ResponseInvariants
@@ -160,6 +161,7 @@ class History:
             is_idle = all(broker.steps - before < QUIET_S * IDLE_STEPS_PER_S_MAX for broker, before in steps.items())
             if is_idle and max(cluster.stored.changed_s, cluster.last_event_s) < began_s:
                 await self._expect("the cluster stays healthy", self._problems_of_cluster)
+                await self._expect("the metrics are right", lambda: problems_of_metrics(cluster))
                 return
         kernel.fail(f"the cluster is not quiet after {RECOVER_WITHIN_S} s")
 

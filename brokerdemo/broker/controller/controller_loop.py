@@ -36,6 +36,7 @@ from brokerdemo.broker.metadata.metadata_cache import MetadataCache
 from brokerdemo.broker.settings.definitions import controller_settings
 from brokerdemo.broker.znode_value import ZnodeValueError
 from brokerdemo.broker.znodes import PartitionState, Worker
+lazy from brokerdemo.broker.core.metrics import Counters, unclean_elections
 lazy from brokerdemo.common.event_types import ControllerElected
 
 # A single rejected write means that another client wrote in between. Repeated rejections have a cause that the plan
@@ -72,8 +73,9 @@ class ControllerLoop:
         live: LiveSettings,
         metadata: MetadataCache,
         cached_view: Callable[[], ControllerView | None],
+        counters: Counters | None = None,
     ) -> None:
-        self._zk = zk
+        self._zk, self._counters = zk, counters
         self._broker_id = broker_id
         epochs = ControllerEpochs(zk, metadata.partitions_of, self._rejected)
         self._election = ControllerElection(zk, broker_id, worker, epochs, self._rejected)
@@ -360,6 +362,7 @@ class ControllerLoop:
 
         Return False if it was rejected or its outcome is unknown. The rest of the plan must then be discarded.
         """
+        unclean = unclean_elections(multi, context.view) if self._counters else 0  # while the view has the old states
         try:
             results = await self._zk.multi([translate(operation) for operation in multi.operations])
         except coordination.MultiError as rejected:
@@ -372,6 +375,8 @@ class ControllerLoop:
         except OUTCOME_UNKNOWN:
             self._unread[context.read_everything] = None
             return False
+        if self._counters:
+            self._counters.unclean_elections += unclean
         zxid = max((r.mzxid for r in results if isinstance(r, coordination.Stat)), default=None)
         if not context.wrote(multi.operations, results):
             # The multi has deleted a request, or znodes of the topics that are marked for deletion.

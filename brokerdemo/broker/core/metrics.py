@@ -7,6 +7,7 @@ from collections import Counter, defaultdict
 from collections.abc import Collection, Container, Iterable, Iterator, Mapping
 from typing import Any
 
+from brokerdemo.broker.core.controller.model import ControllerView, Multi
 from brokerdemo.broker.core.replication.partition import Partition, Role
 from brokerdemo.broker.znodes import NO_LEADER, PartitionState, ReplicaAssignment
 from brokerdemo.common import series
@@ -36,11 +37,6 @@ _USUAL_FETCH_ERRORS = _USUAL_ERRORS | {
     ErrorCode.REPLICA_NOT_AVAILABLE,
     ErrorCode.OFFSET_OUT_OF_RANGE,
 }
-_SUMS = {  # the broker's gauge that sums each gauge of its partitions
-    "underreplicated": "underreplicatedpartitions",
-    "underminisr": "underminisrpartitioncount",
-    "atminisr": "atminisrpartitioncount",
-}
 
 
 class Counters:
@@ -55,7 +51,7 @@ class Counters:
         self._totals = Counter(dict.fromkeys(series.TRAFFIC.names, 0))
         self._by_topic = defaultdict[str, Counter[str]](Counter)
         self._isr = Counter(isrshrinks_total=0, isrexpands_total=0, failedisrupdates_total=0)
-        self._unclean_elections = 0
+        self.unclean_elections = 0
 
     def add(self, topic: str = "", **amounts: int) -> None:
         """Increase some series of `series.TRAFFIC`: their totals, and those of a topic."""
@@ -90,10 +86,6 @@ class Counters:
         else:
             self._isr.update(failedisrupdates_total=bool(removed or added))
 
-    def emitted(self, event: Mapping[str, object]) -> None:
-        """Count one of this broker's events, if it is an unclean election."""
-        self._unclean_elections += event["event"] == "unclean_election"
-
     def forget(self, topics: Iterable[str]) -> None:
         """Remove the series of deleted topics."""
         for topic in topics:
@@ -104,20 +96,33 @@ class Counters:
             series.TRAFFIC.row(**self._totals),
             *(series.TRAFFIC.row(topic, **counts) for topic, counts in self._by_topic.items()),
             series.REPLICA_MANAGER.row(**self._isr),
-            series.ELECTIONS.row(uncleanleaderelections_total=self._unclean_elections),
+            series.ELECTIONS.row(uncleanleaderelections_total=self.unclean_elections),
         ]
+
+
+def unclean_elections(multi: Multi, view: ControllerView) -> int:
+    """Count a planned multi's unclean elections. Kafka 4 counts a last leader that was killed, even if it is intact."""
+    unclean = {(fact["topic"], fact["partition"]) for fact in multi.facts if fact["event"] == "unclean_election"}
+    clean_since = view.clean_since if view.has_eligible_leaders else {}
+    for written in (fact for fact in multi.facts if fact["event"] == "assignment_written"):
+        for topic, number, leader, _epoch in written["changes"]:
+            before = view.topics[topic].states.get(number) if topic in view.topics else None
+            if before is not None and clean_since.get(leader, -1) > before[0].last_in_sync_epoch(leader):
+                unclean.add((topic, number))
+    return len(unclean)
 
 
 def replica_rows(partitions: Iterable[tuple[tuple[str, int], Partition]]) -> Iterator[Row]:
     """Yield a row for each replica of a broker, given with its topic and partition, and then their totals."""
-    totals = Counter(dict.fromkeys(("partitioncount", "leadercount", "reassigningpartitions", *_SUMS.values()), 0))
+    sums = "underreplicatedpartitions", "underminisrpartitioncount", "atminisrpartitioncount"
+    totals = Counter(dict.fromkeys(("partitioncount", "leadercount", "reassigningpartitions", *sums), 0))
     for where, partition in partitions:
         leads, minimum = partition.role is Role.LEADER, partition.min_insync_replicas
         # A replica that a reassignment adds does not count toward the replication factor.
         factor, in_sync = (len(partition.assignment.original), len(partition.isr)) if leads else (0, 0)
-        flags = {"underreplicated": in_sync < factor, "underminisr": leads and in_sync < minimum}
-        flags["atminisr"] = leads and in_sync == minimum
-        totals.update(_SUMS[name] for name, is_set in flags.items() if is_set)
+        flags = {"underreplicated": in_sync < factor}
+        flags |= {"underminisr": leads and in_sync < minimum, "atminisr": leads and in_sync == minimum}
+        totals.update(name for name, is_set in zip(sums, flags.values(), strict=True) if is_set)
         totals.update(partitioncount=1, leadercount=leads, reassigningpartitions=leads and partition.assignment.moving)
         yield series.PARTITION.row(*where, replicascount=factor, insyncreplicascount=in_sync, **flags)
     yield series.REPLICA_MANAGER.row(**totals)

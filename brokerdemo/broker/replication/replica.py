@@ -71,7 +71,7 @@ class Replicas(Protocol):
     metadata: MetadataCache
     replicas: dict[tuple[str, int], Replica]
     inbound: RateLimiter
-    counters: Counters | None
+    counters: "Counters | None"  # noqa: UP037 - without quotes, this class would import it
 
     def limits_of(self, replica: Replica, follower: int) -> Limits: ...
 

@@ -157,7 +157,7 @@ class Apis(Protocol):
     client_notices: ClientNotices
     client_ids: dict[object, str | None]
     request_log: RequestLog | None
-    counters: Counters | None
+    counters: "Counters | None"  # noqa: UP037 - without quotes, this class would import it
 
 
 class Connection:

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Collection, Hashable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import coordination
 from brokerdemo.broker.config.config_znodes import BusyZnodeError
@@ -34,7 +34,9 @@ from brokerdemo.broker.znodes import CONFIG_CLUSTER
 from brokerdemo.kafka.api.metadata import LeaderIdAndEpoch, NodeEndpoint
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 from brokerdemo.kafka.server_connection import Features
-lazy from brokerdemo.broker.core.metrics import Counters
+
+if TYPE_CHECKING:
+    from brokerdemo.broker.core.metrics import Counters
 
 ELECTION_WAIT_S = 0.5  # how long a request waits for the replacement of a dead leader
 KNOWN_WITHIN_S = 0.5  # how long a request waits for a starting or fenced broker to get current metadata
