@@ -35,7 +35,7 @@ from brokerdemo.common.listeners import ALL_ADDRESSES, LOOPBACK
 from brokerdemo.common.suggestions import suggest
 from coordination.connect_string import host_and_port
 from coordination.ports import unused_ports
-lazy from coordination.storage import StorageError
+lazy from coordination.storage.errors import StorageError
 lazy from coordination.storage.txn_snap_log import CURRENT_EPOCH, read_epoch
 
 QUORUM_PORTS, ELECTION_PORTS = 100, 200

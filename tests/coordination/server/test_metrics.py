@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from coordination.http_server import split_host
 from coordination.processors.stats import Histogram
 from coordination.server.group_commit import LogWriter
-from coordination.storage import MemoryLog
+from coordination.storage.txn_log import MemoryLog
 from coordination.testing import apache
 from coordination.testing.server import member_command
 from tests.example_counts import at_most
