@@ -1,6 +1,6 @@
 """Measures a scrape of a broker with 1,000 partitions, and how long it makes requests wait. It needs Java and Maven.
 
-    python -m bench.scrape                    # two minutes
+    python -m bench.scrape                    # a few minutes
     python -m bench.scrape --rules jmx.yaml   # with other rules for the JMX exporter, such as Strimzi's
 
 One of our brokers and one of Kafka 4 each lead all partitions of a topic. Kafka runs with Prometheus's JMX exporter,
