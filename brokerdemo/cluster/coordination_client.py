@@ -371,14 +371,16 @@ class RemoteBrokers:
         await self._children(zk, znodes.partitions_path(topic), partition)
 
     async def _partition(self, zk: coordination.Client, topic: str, number: int) -> None:
-        reported: tuple[int, int] | None = None
+        known: znodes.PartitionState | None = None
         async with zk.watch_data(znodes.state_path(topic, number)) as changes:
             async for znode in changes:
                 state = _decoded(znodes.PartitionState.decode, znode)
-                if state is None or (state.leader, state.leader_epoch) == reported:
+                if state is None:
                     continue
-                first, reported = reported is None, (state.leader, state.leader_epoch)
-                if self._controller_elsewhere and not first:
+                before, known = known, state
+                is_new_epoch = not before or (before.leader, before.leader_epoch) != (state.leader, state.leader_epoch)
+                # The loss of a follower begins no epoch. The znode does not tell if the leader has removed it instead.
+                if self._controller_elsewhere and before and (is_new_epoch or set(before.isr) - set(state.isr)):
                     written = [partition_name(topic, number)]
                     self._emit(
                         {
@@ -387,6 +389,8 @@ class RemoteBrokers:
                             "partitions": written,
                         }
                     )
+                if not is_new_epoch:
+                    continue
                 if state.leader == znodes.NO_LEADER:
                     if self._controller_elsewhere:
                         self._emit(

@@ -133,7 +133,7 @@ def test_commands_end_with_a_slow_coordination_server(up):
     run_every_waiting_command(cluster)
 
 
-@pytest.mark.long
+@pytest.mark.processes
 def test_restart_notices_an_isr_change_on_another_host(up):
     """The leader is paused until the restarted broker has registered, so no local event follows the ISR change."""
     options = {"topics": (), "session_timeout_ms": LONG_TIMEOUT_MS}
