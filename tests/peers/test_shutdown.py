@@ -7,6 +7,7 @@ from contextlib import suppress
 import pytest
 from aiokafka import AIOKafkaConsumer, TopicPartition
 
+from brokerdemo.kafka.api.fetch import FETCH, FetchPartition, FetchRequest, FetchTopic
 from brokerdemo.kafka.api.metadata import METADATA, MetadataRequest
 from brokerdemo.kafka.errors import ErrorCode
 from coordination.testing import apache
@@ -15,6 +16,10 @@ from tests.peers.failover_table import Step
 from tests.peers.group_requests import ORDERS, Client, commit, fetch, find
 
 ALL_TOPICS = METADATA, MetadataRequest(topics=None)
+ORDERS_WITHOUT_EPOCH = FetchTopic(
+    topic=ORDERS, partitions=[FetchPartition(partition=0, fetch_offset=0, partition_max_bytes=1)]
+)
+READ_ORDERS = FETCH, FetchRequest(max_wait_ms=0, min_bytes=1, topics=[ORDERS_WITHOUT_EPOCH])
 
 
 @pytest.mark.timeout(600)
@@ -50,6 +55,8 @@ async def _shut_down_coordinator(client: Client) -> None:
 
     assert stopping in {broker.node_id for broker in client.until(ALL_TOPICS, has_handed_over).brokers}
     assert client.ask(commit("shop")).topics[0].partitions[0].error_code == ErrorCode.NOT_COORDINATOR
+    errors = [client.ask(READ_ORDERS, version).responses[0].partitions[0].error_code for version in (10, 11)]
+    assert errors == [ErrorCode.NOT_LEADER_OR_FOLLOWER, ErrorCode.NONE], "from version 11 on, it serves as a follower"
     successor = client.ask(find("shop"), 3).node_id
     assert successor in client.others
     with suppress(ConnectionError):

@@ -386,6 +386,8 @@ class Consumer:
         asked = [
             FetchPartition(
                 partition=p.number,
+                # Without this epoch, a former leader on Apache Kafka responds as a follower, with no error.
+                current_leader_epoch=p.leader.epoch if p.leader else NO_LEADER_EPOCH,
                 fetch_offset=p.next_offset or 0,
                 last_fetched_epoch=p.last_epoch,
                 partition_max_bytes=PARTITION_BYTES_MAX,

@@ -19,6 +19,7 @@ from .replication_invariants import ReplicationInvariants
 
 FOLLOWER_READ = "a consumer gets records from a follower"
 STALE_FOLLOWER_READ = "a consumer gets records from a follower that is out of sync"
+FORMER_LEADER_READ = "a consumer without a rack stays with a stopping broker that no longer leads"
 
 
 class ResponseInvariants(Observer):
@@ -27,7 +28,7 @@ class ResponseInvariants(Observer):
     def __init__(self, cluster: Cluster, replication: ReplicationInvariants) -> None:
         self._cluster = cluster
         self._committed_at = replication.committed_at
-        kernel.situations.update({FOLLOWER_READ: 0, STALE_FOLLOWER_READ: 0})
+        kernel.situations.update({FOLLOWER_READ: 0, STALE_FOLLOWER_READ: 0, FORMER_LEADER_READ: 0})
 
     def responded(self, broker: BrokerProcess, request: Request, response: Any) -> None:
         if request.api is FETCH and request.body.replica.replica_id == -1:
@@ -66,6 +67,8 @@ class ResponseInvariants(Observer):
 def _problems_of_fetch(
     replica: Replica, model: CommittedLog, body: Any, asked: Any, data: PartitionData
 ) -> Iterator[str]:
+    if replica.partition.role is not Role.LEADER and not body.rack_id:
+        kernel.situations[FORMER_LEADER_READ] += 1
     with unobserved():
         batches = decode(data.records.read_bytes()) if data.records else []
     if not batches:

@@ -13,7 +13,8 @@ partition out of responses until this broker has caught up, which is sooner than
 A follower that is out of sync may be throttled (`core/replication/throttle.py`).
 
 With `replica.selector.class`, a consumer that names its rack may also read from a follower, up to that follower's own
-high watermark (`brokerdemo/broker/replication/replica_selector.py`).
+high watermark (`brokerdemo/broker/replication/replica_selector.py`). With `--like-kafka`, so may any consumer while
+the follower shuts down. One that sends no leader epoch then gets no error, and no new records until the broker exits.
 
 Batches are verified when the response is sent. A partition whose next batch is damaged has no records until its log is
 repaired or another replica leads. If no live replica has that batch, the error is CORRUPT_MESSAGE. With `--like-kafka`,
@@ -71,6 +72,7 @@ from brokerdemo.kafka.server_connection import Request
 # capped.
 MESSAGE_SETS = {0: 0, 1: 0, 2: 1, 3: 1}
 CONVERTED_BYTES_MAX = 100_000
+FOLLOWERS_SERVE_SINCE = 11  # the first Fetch version for which Kafka does not require the leader
 OUT_OF_RANGE = (Discard.BEHIND_LOG_START, Discard.BEYOND_LOG_END, Discard.NO_EPOCH)
 RETRIABLE_ERRORS = {
     Wait.FOR_ASSIGNMENT: ErrorCode.REPLICA_NOT_AVAILABLE,
@@ -130,6 +132,7 @@ class _Fetch:
         self._follower, self._broker_epoch = sender.replica_id, sender.replica_epoch
         self._followers_serve = apis.replica_manager.followers_serve
         self._rack = body.rack_id if self._followers_serve and self._follower < 0 else ""
+        self._accepts_follower = self._follower < 0 and request.version >= FOLLOWERS_SERVE_SINCE
         self._read_committed = body.isolation_level == READ_COMMITTED
         self._found_bytes = 0
         self._throttled_bytes = 0  # counted apart, so that they take no room from in-sync replicas
@@ -333,7 +336,7 @@ class _Fetch:
             return self._reject(asked, self._apis.absence_error(topic, asked.partition), topic)
         partition, log = replica.partition, replica.log
         error = partition.leader_error(asked.current_leader_epoch)
-        if self._rack and error is ErrorCode.NOT_LEADER_OR_FOLLOWER and serves_as_follower(replica):
+        if error is ErrorCode.NOT_LEADER_OR_FOLLOWER and self._may_read_follower and serves_as_follower(replica):
             has_offset = log.log_start_offset <= asked.fetch_offset <= log.log_end_offset
             # With this replica's high watermark in the response, librdkafka would reset its position instead of asking
             # the leader, which may have the offset.
@@ -379,6 +382,11 @@ class _Fetch:
             data.log_start_offset = log.first_offset
         self._urgent = True
         return data
+
+    @property
+    def _may_read_follower(self) -> bool:
+        stops_like_kafka = self._apis.replica_manager.stopping and not self._apis.metadata.takes_shortcuts
+        return bool(self._rack) or (stops_like_kafka and self._accepts_follower)
 
     def _read_replica(self, replica: Replica, asked: FetchPartition) -> int | None:
         if replica.partition.role is not Role.LEADER:

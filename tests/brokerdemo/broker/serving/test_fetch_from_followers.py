@@ -71,7 +71,7 @@ class Broker:
         for follower, offset in offsets.items():
             self.manager.follower_fetched(self.replica, follower, LED_BY_1.broker_epochs[follower], offset)
 
-    def ask(self, rack: str, offset: int, *, epoch: int = -1, wait_ms: int = 0) -> list[Any]:
+    def ask(self, rack: str, offset: int, *, epoch: int = -1, wait_ms: int = 0, version: int = 12) -> list[Any]:
         """Send a consumer's fetch. Return a list that gets the response's only partition."""
         asked = FetchPartition(partition=0, current_leader_epoch=epoch, fetch_offset=offset, partition_max_bytes=9999)
         topics = [FetchTopic(topic="t", partitions=[asked])]
@@ -83,7 +83,7 @@ class Broker:
             arrived_ns=0,
             answer=lambda response: answers.extend(response.responses[0].partitions),
         )
-        fetch(self.apis, Request(FETCH, 12, 1, "shop", request), cast("PendingResponse", pending))
+        fetch(self.apis, Request(FETCH, version, 1, "shop", request), cast("PendingResponse", pending))
         return answers
 
 
@@ -147,6 +147,36 @@ async def test_without_the_setting_only_the_leader_serves(tmp_path: Path, nurser
     assert offsets_in(broker.ask("b", 0)[0]) == [0, 1, 2]
     broker.apply(LED_BY_2)
     assert broker.ask("a", 0)[0].error_code == ErrorCode.NOT_LEADER_OR_FOLLOWER
+
+
+@pytest.mark.parametrize(
+    ("shortcuts", "is_stopping", "version", "epoch", "error"),
+    [
+        (False, True, 11, -1, ErrorCode.NONE),
+        (False, True, 11, 3, ErrorCode.FENCED_LEADER_EPOCH),
+        (False, True, 10, -1, ErrorCode.NOT_LEADER_OR_FOLLOWER),
+        (False, False, 11, -1, ErrorCode.NOT_LEADER_OR_FOLLOWER),
+        (True, True, 11, -1, ErrorCode.NOT_LEADER_OR_FOLLOWER),
+    ],
+)
+async def test_with_like_kafka_a_stopping_broker_keeps_a_consumer_that_sends_no_leader_epoch(
+    tmp_path: Path,
+    nursery: trio.Nursery,
+    shortcuts: bool,
+    is_stopping: bool,
+    version: int,
+    epoch: int,
+    error: ErrorCode,
+) -> None:
+    broker = Broker(tmp_path, nursery, selector="", shortcuts=shortcuts)
+    broker.followers_reach({2: 2, 3: 2, 4: 2})
+    broker.apply(replace(LED_BY_2, isr=(2, 3, 4)))
+    broker.manager.stopping = is_stopping
+    (data,) = broker.ask("", 1, epoch=epoch, version=version)
+    assert data.error_code == error
+    if not error:
+        assert offsets_in(data) == [1]
+        assert offsets_in(broker.ask("", 2)[0]) == []
 
 
 async def test_a_follower_serves_up_to_its_high_watermark_and_wakes_a_waiting_fetch(follower: Broker) -> None:

@@ -128,6 +128,15 @@ def test_the_new_leader_is_asked_for_the_next_record() -> None:
     assert (again.broker, offset_of(again)) == (2, 11)
 
 
+def test_a_fetch_has_the_leader_epoch_so_that_a_former_leader_rejects_it() -> None:
+    script = Script()
+    asked = script.located()
+    hint = LeaderIdAndEpoch(leader_id=2, leader_epoch=7)
+    script.answer(asked, error_code=ErrorCode.FENCED_LEADER_EPOCH, current_leader=hint)
+    sent = [(it.broker, it.request.topics[0].partitions[0].current_leader_epoch) for it in (asked, script.take())]
+    assert sent == [(1, 0), (2, 7)]
+
+
 def test_a_lost_connection_leads_to_the_new_leader() -> None:
     script = Script()
     assert list(script.consumer.fetched(script.located(), None, 0)) == []
