@@ -11,9 +11,7 @@ from brokerdemo.scenario import Cluster, scenario
 
 def victims(cluster: Cluster) -> list[int]:
     """Return the brokers, with the leaders of the load first. The controller is last, as Kafka's is rarely a broker."""
-    prober = cluster.view.status["prober"]
-    assert prober is not None, "there is no load"
-    leaders = {partition["leader"] for partition in cluster.view.topic(prober["topic"]).values()}
+    leaders = {partition["leader"] for partition in cluster.view.topic("__prober").values()}
     return sorted(cluster.brokers, key=lambda broker: (broker not in leaders, broker == cluster.view.controller))
 
 
