@@ -152,8 +152,8 @@ class AlertFlags(NamedTuple):
         """Return the scenario with these options. The files replace those that it declares."""
         if not (files := tuple(map(Path, self.alerts or scenario.alerts.files))) and any(self):
             raise opt.usage("--alert-label, --scrape-interval and --targets need alert rules", "--alerts FILE")
-        if self.targets and not Path(self.targets).is_file():
-            raise opt.usage(f"--targets {self.targets} is not a file", "--targets targets.json")
+        if self.targets and not (self.targets.endswith((".json", ".yaml", ".yml")) and Path(self.targets).is_file()):
+            raise opt.usage(f"--targets {self.targets} is not a JSON or YAML file", "--targets targets.json")
         labels = {**scenario.alerts.labels, **dict(text.partition("=")[::2] for text in self.labels or ())}
         interval_ms = opt.duration_ms(self.interval or f"{scenario.alerts.interval_ms}ms", "--scrape-interval") or 0
         targets = Path(self.targets) if self.targets else None
@@ -267,6 +267,7 @@ def run(
             are kept in a file until the end, and the supervisor keeps only its latest 10,000 events and 1,000 faults.
         --alerts: A plain rule file, or `PrometheusRule` manifests. It implies `--like-kafka`, and replaces the rules
             that the scenario declares. It cannot be combined with `--for` or `--against`.
+        --alert-label: It replaces a label of the targets that has the same name, such as `job`.
         --markdown: The name must end in `.md`, `.markdown` or `.txt`, or have no suffix.
         --on: The cluster keeps the topics that the scenario has created. If a topic has records already, the scenario
             is refused at a step that could destroy them: a lost disk, a power cut, a clean restart, the topic's

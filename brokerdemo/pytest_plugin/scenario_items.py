@@ -60,7 +60,7 @@ class ScenarioItem(pytest.Item):
             # The log must have the command that undoes each stop, even if pytest is killed before it shows the output.
             with nullcontext() if external is None else summary.uncaptured(self.config):
                 result = experiment.run_variant(variants, self._place, options)
-        except ValueError as error:
+        except (ValueError, ClusterError) as error:
             raise ScenarioFailed(f"{self.name}: {error}") from None
         if any(drill["stops"] for drill in result.drills()) and not result.trouble:
             summary.add(self.config, "\n".join([f"scenario {self.name}:", *drill_report.lines(result.drills())]))

@@ -310,8 +310,8 @@ def _rules_of(scenario: Scenario, options: RunOptions) -> Rules | None:
         return None
     if options.for_ms or options.against:
         raise ThresholdError("alert rules cannot be combined with --for or --against: use --repeat or --vary")
-    if options.external and not scenario.alerts.targets:
-        raise ThresholdError("alert rules need the endpoints of an external cluster: add --targets FILE")
+    if bool(options.external) != bool(scenario.alerts.targets):
+        raise ThresholdError("with alert rules, --bootstrap needs --targets FILE, and only it can have that")
     loaded = Rules(scenario.alerts)
     for name in filter(None, (limit.alert for limit in limits)):
         loaded.check_name(name)

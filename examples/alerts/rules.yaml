@@ -1,4 +1,4 @@
-# Alert rules for Kafka, with a blind spot. docs/alerts.md shows how to find it.
+# Alert rules for Kafka, with a blind spot. docs/scenarios.md shows how to find it.
 groups:
   - name: kafka
     rules:

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from brokerdemo.cluster.external.commands import ExternalOptions
 from brokerdemo.common.errors import ClusterError
 from brokerdemo.observe.incident import summarised_changes
 from brokerdemo.observe.model.cluster_model import ClusterModel
@@ -20,6 +21,7 @@ from brokerdemo.scenario.run import Run
 from brokerdemo.scenario.runner import Runner, RunOptions
 from brokerdemo.scenario.thresholds import NoValue, Sample, ThresholdError, judge, parse_flag
 from tests.brokerdemo.cli.conftest import environ_of, home  # noqa: F401 (fixtures)
+from tests.brokerdemo.scenario.pytest_in_project import PLAIN, run
 
 needs_prometheus = pytest.mark.skipif(not shutil.which("prometheus"), reason="Prometheus is not installed")
 
@@ -49,6 +51,7 @@ def test_outages_is_skipped_without_rules():
         ({}, RunOptions(thresholds=("writable_ms{alert=Down}:max<1s",)), "the metrics of an alert are"),
         ({"alerts": "rules.yaml"}, RunOptions(for_ms=1000), "cannot be combined"),
         ({"alerts": "rules.yaml"}, RunOptions(against=Path()), "cannot be combined"),
+        ({"alerts": "rules.yaml"}, RunOptions(external=ExternalOptions(bootstrap="127.0.0.1:1")), "needs --targets"),
     ],
 )
 def test_what_cannot_work_is_refused(declared, options, message):
@@ -186,6 +189,17 @@ def test_a_test_waits_for_an_alert_and_for_silence(brokers, tmp_path):
                 brokers.alerted(name, within="1s")
     with pytest.raises(ClusterError, match="no alert rules are evaluated"):
         brokers.alerts()
+
+
+@needs_prometheus
+@pytest.mark.long
+@pytest.mark.timeout(300)
+def test_the_test_of_the_manual_passes(tmp_path):
+    section = (PACKAGE.parent / "docs/scenarios.md").read_text().partition("### Assert on alerts")[2]
+    (tmp_path / "test_pages.py").write_text(section.partition("```python\n")[2].partition("```")[0])
+    (PACKAGE.parent / "examples/alerts/rules.yaml").copy_into(tmp_path)
+    code, out = run(tmp_path, *PLAIN)
+    assert (code, "1 passed" in out) == (0, True), out
 
 
 STOPPING = """

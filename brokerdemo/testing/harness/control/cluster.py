@@ -796,6 +796,8 @@ class Cluster(ClusterObserver):
 
         The cluster needs the option `metrics`. The `labels` are added to all its series.
         """
+        if self._monitor and self._monitor.history.began_ns:
+            raise ClusterError(Code.CONFLICT, "Prometheus is running already", "", "give it all rule files at once")
         self._monitor = Monitor(self, Rules(AlertOptions(tuple(map(Path, files)), parse_ms(scrape_interval), labels)))
         return self._monitor
 
