@@ -36,7 +36,9 @@ def _periods(cluster: ScenarioCluster, events: Sequence[Event], since_ns: int) -
     kinds = {it: it.kind.group or it.kind.kind for it in model.faults.values()}
     members = kinds | {it: it.began["action"] for it in model.stops.values() if not it.is_sequel}
     periods = [Period(it.t0_ns, it.recovered_ns, fault=it.id, name=kind) for it, kind in members.items()]
-    periods += [Period(t_ns, t_ns, name="a change of the readers") for t_ns in cluster.readers._changes_ns]
+    # An external cluster has no events of restarts.
+    periods += [Period(*span, fault="restart", name="restart") for span in cluster._restarted_ns.items()]
+    periods += [Period(t_ns, t_ns, fault="readers", name="readers") for t_ns in cluster.readers._changes_ns]
     current, *later = sorted(it for it in periods if it.began_ns >= since_ns) or [Period(since_ns, name="no fault")]
     for period in [*later, None]:
         if period and period.began_ns < current.over_ns:
@@ -60,6 +62,7 @@ async def note(run: Run, scenario: Scenario, cluster: ScenarioCluster, monitor: 
     for period in periods:
         for name in dict.fromkeys(["", *(limit.alert for limit in scenario.thresholds)]):
             _note_metrics(run, history, period, name, now_ns)
+        run.fault_kinds[period.fault] = period.fault  # so that a restart is no `{kill}`; `add_fault` has the others
         fired = history.fired(period)
         cleared_ns = max((alert.cleared_ns or math.inf for alert in fired), default=math.inf)
         waits_ms = [it["longest_ms"] for it in stalls if period.began_ns <= it["t_ns"] < period.next_ns]

@@ -80,6 +80,8 @@ class ScenarioCluster(Cluster):
         self._restarts: list[Restarted] = []
         self._restarts_ns: list[int] = []
         """When each call of `restart` began."""
+        self._restarted_ns: dict[int, int] = {}
+        """When each such call returned, by its beginning."""
         self._waited_for: set[tuple[str, str]] = set()
         """The id of a fault and the metric, for each call of `writable` or `replicated`."""
         self._disturbed_ns: int | None = None
@@ -112,8 +114,10 @@ class ScenarioCluster(Cluster):
             self._disturbed_ns = None
 
     async def restart(self, target: int | str, **options: Any) -> tuple[Restarted, ...]:
-        self._restarts_ns.append(time.monotonic_ns())
+        began_ns = time.monotonic_ns()
+        self._restarts_ns.append(began_ns)
         restarted = await super().restart(target, **options)
+        self._restarted_ns[began_ns] = time.monotonic_ns()
         self._restarts += restarted
         return restarted
 

@@ -98,7 +98,7 @@ def test_the_table_shows_blind_spots_and_noise():
         "cut       30.0 s   -       none",
         "pause     9.00 s   -       none (see below)",
         "restart   < 1 s    -       Down +12.0 s       +34.0 s",
-        "blind spot: cut: clients waited for 30.0 s, and no alert fired",
+        "blind spot: cut: clients waited for 30.0 s, and no judged rule fired",
         "noise: restart: Down fired, and no client waited for a second",
         "noise: <script>$a$\\n``` fired without a fault",
         "not judged: pause: Slow was pending since +2.00 s, but needs 3m",
