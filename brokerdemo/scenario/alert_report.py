@@ -41,7 +41,8 @@ def _rows(fault: JSON) -> list[list[str]]:
 def _findings(report: JSON) -> Iterator[str]:
     for fault in report["faults"]:
         if harm_ms(fault) and not fault["fired_ms"] and not fault["not_judged"]:
-            yield f"blind spot: {fault['name']}: clients waited for {readable_ms(harm_ms(fault))}, and no judged rule fired"
+            waited = readable_ms(harm_ms(fault))
+            yield f"blind spot: {fault['name']}: clients waited for {waited}, and no judged rule fired"
         if not harm_ms(fault) and fault["fired_ms"] and fault["writes_ms"] is not None:
             yield f"noise: {fault['name']}: {some(fault['fired_ms'])} fired, and no client waited for a second"
     if early := {name for name, pending_ms, fired_ms, _ in report["spans"] if pending_ms < 0 and fired_ms is not None}:
