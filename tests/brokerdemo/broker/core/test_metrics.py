@@ -2,15 +2,12 @@
 
 import pytest
 
-from brokerdemo.broker.core.controller.controller import Controller
-from brokerdemo.broker.core.metrics import Counters, leadership_row, replica_rows, unclean_elections
+from brokerdemo.broker.core.metrics import Counters, leadership_row, replica_rows
 from brokerdemo.broker.core.replication.partition import Partition, ReplicationSettings
 from brokerdemo.broker.znodes import NO_LEADER, PartitionState, ReplicaAssignment
 from brokerdemo.kafka.api.fetch import FetchableTopicResponse, FetchRequest, FetchResponse, PartitionData
 from brokerdemo.kafka.api.produce import PartitionProduceResponse, ProduceResponse, TopicProduceResponse
 from brokerdemo.kafka.errors import ErrorCode
-from tests.brokerdemo.broker.core.controller.test_eligible_leaders import Cluster
-from tests.peers.failover_table import TopicSettings
 from tests.samples import samples_of
 from tests.tables import case, cases
 
@@ -65,37 +62,6 @@ def test_controller_counts_offline_partitions_but_not_new_ones():
         "offlinepartitionscount": 1,
         "preferredreplicaimbalancecount": 2,
     }
-
-
-@cases(
-    case("a failover", steps=["kill 1"], count=0),
-    case("an eligible replica", steps=["stop 3", "stop 2", "stop 1", "start 2"], count=0),
-    case("the killed last leader", steps=["kill 3", "kill 2", "kill 1", "start 2", "start 1"], count=1),
-    case("it has proof", steps=["kill 3", "kill 2", "kill 1", "start 2", "start 1"], is_like_kafka=False, count=0),
-    case("an outdated replica", steps=["kill 3", "kill 2", "kill 1", "start 3"], is_unclean=True, count=1),
-    case(
-        "the same without eligible replicas",
-        steps=["kill 3", "kill 2", "kill 1", "start 3"],
-        is_unclean=True,
-        is_like_kafka=False,
-        count=1,
-    ),
-    is_like_kafka=True,
-    is_unclean=False,
-)
-def test_unclean_elections(monkeypatch, steps, is_like_kafka, is_unclean, count):
-    counted, step = [], Controller.step
-
-    def step_and_count(controller, view, now_ms):
-        plan = step(controller, view, now_ms)
-        counted.extend(unclean_elections(multi, view) for multi in plan.multis)
-        return plan
-
-    monkeypatch.setattr(Controller, "step", step_and_count)
-    cluster = Cluster(TopicSettings(min_insync_replicas=2, is_unclean=is_unclean), is_like_kafka=is_like_kafka)
-    cluster.apply(*steps)
-    assert cluster.state.leader != NO_LEADER
-    assert sum(counted) == count
 
 
 @pytest.fixture

@@ -111,7 +111,7 @@ async def test_requests_of_a_connection_keep_their_order_whatever_task_runs_firs
 @pytest.mark.parametrize("is_open", [True, False])
 def test_a_response_is_counted_only_if_its_connection_is_open(is_open: bool) -> None:
     """A fenced broker closes a connection, and serves the requests that it has held once it is no longer fenced."""
-    connection: Any = SimpleNamespace(is_open=is_open, send_ready=lambda: None)
+    connection: Any = SimpleNamespace(counters=None, is_open=is_open, send_ready=lambda: None)
     body = ProduceRequest(acks=-1, timeout_ms=1000, topic_data=[])
     pending = PendingResponse(connection, Request(PRODUCE, 9, 1, "shop", body))
     counted: list[ProduceResponse] = []

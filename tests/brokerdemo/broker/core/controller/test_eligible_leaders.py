@@ -9,11 +9,13 @@ from brokerdemo.broker import znodes
 from brokerdemo.broker.core.controller import eligible_leaders, replica_moves
 from brokerdemo.broker.core.controller.controller import Controller
 from brokerdemo.broker.core.controller.model import NEVER, Broker, ControllerSettings, ControllerView, Set, TopicView
+from brokerdemo.broker.core.metrics import unclean_elections
 from brokerdemo.broker.core.replication.partition import Partition, ReplicationSettings
 from brokerdemo.broker.znodes import NO_LEADER, ElectionRequest, PartitionState, ReplicaAssignment, Topic, Worker
 from brokerdemo.kafka.api.produce import ACKS_ALL, ACKS_LEADER
 from tests.peers import failover_table
 from tests.peers.failover_table import BROKERS, REPLICA_ORDERS, SEEDS, TOPICS, Step, TopicSettings
+from tests.tables import case, cases
 
 THREE_REPLICAS = ReplicaAssignment(BROKERS)
 Record = tuple[int, int]
@@ -248,3 +250,34 @@ def test_without_the_switch_a_controller_that_sees_no_broker_stores_no_eligibili
     cluster._run_controller(None)  # its own registration was deleted, and it has not resigned yet
     assert cluster.state.leader == NO_LEADER
     assert cluster.state.last_leader is None
+
+
+@cases(
+    case("a failover", steps=["kill 1"], count=0),
+    case("an eligible replica", steps=["stop 3", "stop 2", "stop 1", "start 2"], count=0),
+    case("the killed last leader", steps=["kill 3", "kill 2", "kill 1", "start 2", "start 1"], count=1),
+    case("it has proof", steps=["kill 3", "kill 2", "kill 1", "start 2", "start 1"], is_like_kafka=False, count=0),
+    case("an outdated replica", steps=["kill 3", "kill 2", "kill 1", "start 3"], is_unclean=True, count=1),
+    case(
+        "the same without eligible replicas",
+        steps=["kill 3", "kill 2", "kill 1", "start 3"],
+        is_unclean=True,
+        is_like_kafka=False,
+        count=1,
+    ),
+    is_like_kafka=True,
+    is_unclean=False,
+)
+def test_the_metric_of_unclean_elections_counts_as_kafka_does(monkeypatch, steps, is_like_kafka, is_unclean, count):
+    counted, step = [], Controller.step
+
+    def step_and_count(controller, view, now_ms):
+        plan = step(controller, view, now_ms)
+        counted.extend(unclean_elections(multi, view) for multi in plan.multis)
+        return plan
+
+    monkeypatch.setattr(Controller, "step", step_and_count)
+    cluster = Cluster(TopicSettings(min_insync_replicas=2, is_unclean=is_unclean), is_like_kafka=is_like_kafka)
+    cluster.apply(*steps)
+    assert cluster.state.leader != NO_LEADER
+    assert sum(counted) == count
