@@ -58,7 +58,7 @@ class GroupReading(TypedDict):
     is_ongoing: bool
     """Whether the group is stalled now."""
     peak_lag: int
-    """The highest lags of the partitions that were behind together, added up. Without a stall, the usual lag."""
+    """The highest total lag of the stalled partitions, estimated from their peaks. Without a stall, the usual lag."""
     caught_up_ms: float | None
     """When the lag was back to normal; 0 if it never left that. Null until then."""
     read_again: int | None

@@ -42,6 +42,15 @@ class Stall:
     is_ongoing: bool = False
     caught_up_ns: int | None = None
 
+    def lag_at(self, t_ns: int, usual: int) -> int:
+        """Estimate the lag, as if it had risen evenly from the usual one until the end, and had then fallen evenly."""
+        if t_ns == self.ended_ns or (t_ns > self.ended_ns and self.caught_up_ns is None):
+            return self.lag
+        if not self.began_ns < t_ns < max(self.ended_ns, self.caught_up_ns or 0):
+            return 0
+        calm_ns = self.began_ns if t_ns < self.ended_ns else self.caught_up_ns or 0
+        return self.lag - max(0, self.lag - usual) * (t_ns - self.ended_ns) // (calm_ns - self.ended_ns)
+
 
 @dataclass(slots=True, eq=False)
 class Reader:

@@ -27,6 +27,8 @@ BRIEF_NS: Final = 500 * NS_PER_MS
 """A stall of under `STALL_NS` counts only if it begins by this long after the fault's end, or while its reader catches
 up. In the moves that follow a fault, it does not count."""
 WATCHES_MAX: Final = 10
+PEAKS_MAX: Final = 16
+"""A lag is added up at about this many moments, because thousands of partitions may have a stall each."""
 
 
 @dataclass(slots=True)
@@ -279,28 +281,39 @@ def _has_rivals(reader: Reader, of_partition: set[Reader]) -> bool:
     return len(reader.groups) > 1 or len(rivals) > len(set[str]().union(*(other.groups for other in rivals)))
 
 
+def _peak_lag(stalls: Sequence[tuple[Reader, Stall]]) -> int:
+    """Return the highest lag that the stalled partitions had at one time. That is at the end of some stall."""
+
+    def total_at(t_ns: int) -> int:
+        lags = Counter[str]()
+        for reader, stall in stalls:
+            lags[reader.partition] = max(lags[reader.partition], stall.lag_at(t_ns, reader.usual.lag))
+        return lags.total()
+
+    ends_ns = sorted({stall.ended_ns for _, stall in stalls}, reverse=True)
+    highest = max((stall for _, stall in stalls), key=lambda stall: stall.lag)
+    return max(map(total_at, [highest.ended_ns, *ends_ns[:: 1 + len(ends_ns) // PEAKS_MAX]]))
+
+
 def _reading(member: Member, stalls: Sequence[tuple[Reader, Stall]], usual_lag: int) -> GroupReading:
-    """Add up the stalls of a group. The peak lag is that of the partitions that were behind during the longest."""
+    """Add up the stalls of a group."""
 
     def length_ns(stall: Stall) -> int:
         return stall.ended_ns - max(stall.began_ns, member.incident_ns)
 
     ordered = sorted(stalls, key=lambda pair: (pair[1].is_ongoing, length_ns(pair[1])), reverse=True)
     longest = max((stall for _, stall in stalls), key=length_ns, default=None)
-    lags, caught_up = Counter[str](), [stall.caught_up_ns or inf for _, stall in stalls]
+    caught_up = [stall.caught_up_ns or inf for _, stall in stalls]
     reading = GroupReading(
         stalled_ms=0, partitions=[], is_ongoing=False, peak_lag=usual_lag, caught_up_ms=0, read_again=0
     )
     if longest is None:
         return reading
-    for reader, stall in stalls:
-        if stall.began_ns < (longest.caught_up_ns or inf) and longest.began_ns < (stall.caught_up_ns or inf):
-            lags[reader.partition] = max(lags[reader.partition], stall.lag)
     notable = [pair for pair in ordered if pair[1].is_ongoing or 2 * length_ns(pair[1]) >= length_ns(longest)]
     reading["stalled_ms"] = round(length_ns(longest) / NS_PER_MS, 1)
     reading["partitions"] = [*dict.fromkeys(reader.partition for reader, _ in notable)][:NAMED_PARTITIONS_MAX]
     reading["is_ongoing"] = ordered[0][1].is_ongoing
-    reading["peak_lag"] = max(lags.total(), *(stall.lag for _, stall in stalls))
+    reading["peak_lag"] = _peak_lag(stalls)
     reading["reading_ms"] = None if reading["is_ongoing"] else member.ms(max(stall.ended_ns for _, stall in notable))
     reading["caught_up_ms"] = None if inf in caught_up else member.ms(max(caught_up))
     return reading

@@ -10,7 +10,9 @@ from brokerdemo.broker.serving import consumer_activity
 from brokerdemo.broker.serving.consumer_activity import ConsumerActivity, Fetch
 from brokerdemo.cluster import sampler
 from brokerdemo.observe.fault_chart import stages_of_readers
+from brokerdemo.observe.model import readers
 from brokerdemo.observe.model.disruptions import Disruptions
+from brokerdemo.observe.model.reader import Reader, Stall
 from brokerdemo.observe.model.readers import Readers
 from brokerdemo.observe.statements import answers
 from brokerdemo.observe.statements.wording import say
@@ -256,3 +258,28 @@ def test_a_group_that_is_too_large_for_a_recorded_sample_is_still_known():
     log = Log()
     log.add(0, "brokers_sampled", **sampler._shortened({"logs": [], "groups": {"large": large}, "producers": {}}))
     assert log.model.state.groups == {"large"}
+
+
+@pytest.mark.parametrize(
+    ("periods_s", "peak_lag"),
+    [
+        ([(0, 10, 10), *[(0, 2, 2)] * 5], 1_200),
+        ([(0, 10, 10), *[(at, at + 2, at + 2) for at in range(0, 10, 2)]], 1_200),
+        ([(0, 3, 3), *[(4, 6, 6)] * 5], 1_000),
+        ([(0, 4, 4), (0, 2, 6)], 500),
+        ([(0, 4, 4), (0, 2, None)], 600),
+        ([(0, 2 + number / 10_000, 3) for number in range(1_000)], 200_000),
+    ],
+    ids=["one lasts longer", "in turns", "after the longest", "one catches up", "one stays behind", "all at once"],
+)
+def test_the_peak_lag_is_that_of_one_moment(periods_s, peak_lag):
+    """Each partition gets 100 records a second. A period has the times of its stall, and of catching up."""
+    stalls = []
+    for number, (began, ended, caught_up) in enumerate(periods_s):
+        times_ns = t_ns(1_000 * began), round(t_ns(1_000 * ended))
+        stall = Stall(
+            {"g"}, *times_ns, round(100 * (ended - began)), caught_up_ns=caught_up and t_ns(1_000 * caught_up)
+        )
+        stalls.append((Reader({"partition": f"t/{number}"}, {"g"}, 0, 0), stall))
+    fault = SimpleNamespace(incident_ns=t_ns(0), ms=float)
+    assert readers._reading(fault, stalls, 0)["peak_lag"] == pytest.approx(peak_lag, rel=0.03)
