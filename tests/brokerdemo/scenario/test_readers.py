@@ -7,18 +7,23 @@ import shutil
 import subprocess
 import sys
 from pathlib import Path
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from brokerdemo.cluster.external.commands import ExternalOptions
-from brokerdemo.scenario import external_run, findings
+from brokerdemo.common.errors import ClusterError, Code
+from brokerdemo.observe.model.cluster_model import ClusterModel
+from brokerdemo.scenario import external_run, findings, reading, runner
 from brokerdemo.scenario.declare import scenario
 from brokerdemo.scenario.exports import runs_csv
+from brokerdemo.scenario.measurement import Measurement
 from brokerdemo.scenario.result import PACKAGE, Result, environment_of
 from brokerdemo.scenario.run import Run
 from brokerdemo.scenario.runner import Runner, RunOptions
 from brokerdemo.scenario.thresholds import Sample, ThresholdError, judge, parse_all, parse_flag
 from brokerdemo.scenario.variants import variants_of
+from brokerdemo.testing.harness.observation.view import Restarted
 from tests.brokerdemo.cli.conftest import environ_of, home  # noqa: F401 (fixtures)
 
 
@@ -96,6 +101,34 @@ def test_a_record_that_is_never_read_fails_the_run():
     run.note("never_read", 3, "")
     findings.judge(run, as_run(readers=2), findings.Seen([], None, [], ""))
     assert (run.trouble.kind, run.trouble.summary) == ("finding", "the readers have never read 3 records")
+
+
+def test_a_run_is_not_judged_if_the_others_have_read_for_a_failed_reader():
+    run, why = Run(1, 42), "a reader has failed: GROUP_AUTHORIZATION_FAILED"
+    run.note("never_read", 0, "")
+    findings.judge(run, as_run(readers=2), findings.Seen([], None, [], "", why))
+    assert (run.trouble.kind, run.trouble.summary) == ("not_judged", why)
+
+
+async def test_the_readers_are_timed_from_each_restart_of_an_external_cluster():
+    async def ask(_action, within_ms, faults):
+        return {"caught_up_ms": [began_ns for began_ns, *_ in faults]}
+
+    run, cluster = Run(1, 42), Mock(external=True, _restarts_ns=[], events=AsyncMock(return_value=[]))
+    cluster.readers, cluster._past.state = Mock(_changes_ns=[], _ask=ask), ClusterModel().state
+    cluster._restarts = [Restarted(broker, 0, 5.0, 9.0, {"stopped_ns": 1000 * broker}) for broker in (1, 2, 3)]
+    await Measurement(run, as_run(readers=2), cluster, 0)._note_catching_up({})
+    assert [sample.value for sample in run.samples_of("caught_up_ms")] == [1000, 2000, 3000]
+
+
+async def test_the_readers_leave_a_running_cluster_even_if_its_settings_cannot_be_restored(monkeypatch):
+    run, cluster = Run(1, 42), AsyncMock(_past=Mock())
+    cluster._undo.side_effect = ClusterError(Code.UNHEALTHY, "there is no controller")
+    monkeypatch.setattr(runner, "_load_of", AsyncMock())
+    monkeypatch.setattr(reading, "remove", remove := AsyncMock())
+    await runner._restoring(run, as_run(readers=2), story, cluster)
+    remove.assert_awaited_once_with(cluster)
+    assert "there is no controller" in run.trouble.summary
 
 
 # --- on real clusters

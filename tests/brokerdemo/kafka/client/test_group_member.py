@@ -17,6 +17,7 @@ from brokerdemo.kafka.api.group_membership import (
     SYNC_GROUP,
     Coordinator,
     FindCoordinatorResponse,
+    HeartbeatResponse,
     JoinGroupResponse,
     LeaveGroupResponse,
     SyncGroupResponse,
@@ -27,6 +28,7 @@ from brokerdemo.kafka.client.connection import ConnectionEnded, Connections
 from brokerdemo.kafka.client.consumer import Begin, Place, Position
 from brokerdemo.kafka.client.group_member import GroupMember, ranges
 from brokerdemo.kafka.client.partitions import murmur2, partition_of
+from brokerdemo.kafka.errors import ErrorCode
 
 ANSWERS = {
     JOIN_GROUP: JoinGroupResponse(leader="another", member_id="m", members=[]),
@@ -92,6 +94,22 @@ async def test_a_member_joins_again_only_if_its_coordinator_hangs_for_a_whole_se
             await broker.has_tried_again.wait()
         assert broker.joined == joins
         nursery.cancel_scope.cancel()
+
+
+async def test_a_member_whose_group_is_gone_joins_as_a_new_member(nursery, autojump_clock):
+    member_ids = []
+
+    class Forgetful(Broker):
+        async def request(self, api, body, timeout_s=inf):
+            if api is JOIN_GROUP:
+                member_ids.append(body.member_id)
+                joining.deadline = -inf if member_ids[1:] else joining.deadline
+            return HeartbeatResponse(error_code=ErrorCode.GROUP_ID_NOT_FOUND) if api is HEARTBEAT else ANSWERS[api]
+
+    member = GroupMember("g", "t", Begin(Place.START), cast("Connections", Forgetful(1)), nursery)
+    with trio.move_on_after(60) as joining:
+        await member.run(lambda broker, records: None, to_end=False)
+    assert member_ids == ["", ""]
 
 
 @pytest.mark.parametrize(

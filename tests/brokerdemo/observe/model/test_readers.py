@@ -1,5 +1,7 @@
 """A consumer group's stalls, lag and repeated reads, from the fetches that brokers have followed."""
 
+import weakref
+from contextlib import nullcontext
 from types import SimpleNamespace
 from unittest.mock import Mock
 
@@ -16,6 +18,7 @@ from brokerdemo.observe.model.reader import Reader, Stall
 from brokerdemo.observe.model.readers import Readers
 from brokerdemo.observe.statements import answers
 from brokerdemo.observe.statements.wording import say
+from brokerdemo.testing.harness.control.readers import caught_up
 from tests.brokerdemo.observe.recorded import MS, Log, t_ns
 
 STEP_MS = 10
@@ -88,6 +91,13 @@ class Shop:
         self.until(0)
         self.log.inject(0, kind, target)
         self.readers.begin(self.log.model.latest[0])
+
+    def fail_over(self):
+        """Kill the leader at 0 ms. The cluster has recovered after 80 ms."""
+        self.inject("kill", 1)
+        self.log.lose(10, 1)
+        self.log.elect(20, 2, [2, 3])
+        self.log.check(80)
 
     def stall(self, consumer, until_ms):
         consumer.on, consumer.fetch = False, None
@@ -166,10 +176,7 @@ def test_a_group_that_was_stuck_or_absent_is_no_victim(shop):
 
 def test_a_brief_stall_after_the_recovery_does_not_put_off_the_catching_up(shop):
     consumer = shop.add()
-    shop.inject("kill", 1)
-    shop.log.lose(10, 1)
-    shop.log.elect(20, 2, [2, 3])
-    shop.log.check(80)
+    shop.fail_over()
     shop.stall(consumer, 400)
     shop.until(5_000)
     shop.stall(consumer, 5_800)
@@ -253,6 +260,59 @@ def test_a_consumer_without_a_group_neither_ends_a_stall_nor_begins_one(shop):
     assert shop.reading(9_000)["is_ongoing"]
 
 
+def test_a_closed_connection_is_freed_although_nobody_has_collected_its_reads(shop):
+    first = shop.add(client_id="first")
+    shop.until(-2_000)
+    first.offset, first.fetch = 0, None  # this ends one cursor, and the end of the connection ends another
+    shop.until(-1_000)
+    first.is_open, first.fetch, connection = False, None, weakref.ref(shop.consumers.pop())
+    del first
+    shop.add(client_id="second")
+    shop.until(-500)
+    assert connection() is None
+    assert [cursor["client_id"] for cursor in shop.activity.collect()] == ["first", "first", "second"]
+
+
+class Waiting:
+    """What `caught_up` needs of a cluster. A wait looks three times, a second apart."""
+
+    def __init__(self, shop):
+        self._shop, self._caught_up = shop, set()
+
+    async def _ask(self, call):
+        return {"reports": [self._shop.log.report()], "unread": self._shop.readers.unread()}
+
+    async def _wait(self, look, *_):
+        for _ in range(3):
+            self._shop.until(self._shop.now_ms + 1_000)
+            if not (missing := await look()):
+                return
+        raise TimeoutError(*missing)
+
+
+@pytest.mark.parametrize("was_awaited", [False, True])
+async def test_a_group_that_has_exited_has_caught_up_only_if_that_was_seen_before(shop, was_awaited):
+    consumer, cluster = shop.add(), Waiting(shop)
+    shop.inject()
+    if was_awaited:
+        await caught_up(cluster, "f1", "billing", "")
+    consumer.on = consumer.is_open = False
+    with nullcontext() if was_awaited else pytest.raises(TimeoutError, match="it has no members"):
+        assert (await caught_up(cluster, "f1", "billing", "")).caught_up_ms == 0
+
+
+async def test_a_group_that_hangs_too_late_for_the_report_has_not_caught_up(shop):
+    consumer, cluster = shop.add(), Waiting(shop)
+    shop.fail_over()
+    shop.until(70_000)
+    consumer.on = False
+    assert shop.said(71_000) == []
+    with pytest.raises(TimeoutError, match="has read nothing more of t/0"):
+        await caught_up(cluster, "f1", "billing", "")
+    consumer.on = True
+    assert (await caught_up(cluster, "f1", "billing", "")).stalled_ms == 0
+
+
 def test_a_group_that_is_too_large_for_a_recorded_sample_is_still_known():
     large = {"members": [], "offsets": {f"t/{number}": 0 for number in range(600)}}
     log = Log()
@@ -275,11 +335,9 @@ def test_a_group_that_is_too_large_for_a_recorded_sample_is_still_known():
 def test_the_peak_lag_is_that_of_one_moment(periods_s, peak_lag):
     """Each partition gets 100 records a second. A period has the times of its stall, and of catching up."""
     stalls = []
-    for number, (began, ended, caught_up) in enumerate(periods_s):
-        times_ns = t_ns(1_000 * began), round(t_ns(1_000 * ended))
-        stall = Stall(
-            {"g"}, *times_ns, round(100 * (ended - began)), caught_up_ns=caught_up and t_ns(1_000 * caught_up)
-        )
+    for number, period_s in enumerate(periods_s):
+        began_ns, ended_ns, calm_ns = (None if s is None else t_ns(0) + round(s * 1_000 * MS) for s in period_s)
+        stall = Stall({"g"}, began_ns, ended_ns, (ended_ns - began_ns) // (10 * MS), caught_up_ns=calm_ns)
         stalls.append((Reader({"partition": f"t/{number}"}, {"g"}, 0, 0), stall))
     fault = SimpleNamespace(incident_ns=t_ns(0), ms=float)
     assert readers._reading(fault, stalls, 0)["peak_lag"] == pytest.approx(peak_lag, rel=0.03)
