@@ -69,6 +69,8 @@ class GroupReading(TypedDict):
     """Present if the stalled consumer may belong to another group or to none, because others have this client id."""
     is_gone: NotRequired[bool]
     """True if the group has no members now."""
+    left_lag: NotRequired[int]
+    """Present if its members have gone without reading everything: the lag when the brokers first saw that."""
 
 
 class GroupSample(TypedDict):

@@ -5,7 +5,7 @@ outage. A stall is a wait that is much longer than those of its group before the
 """
 
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from math import inf
 from typing import Final, NamedTuple
@@ -76,6 +76,8 @@ class Reader:
     present: Stall | None = None
     """The stall since its last read. Each sample estimates it anew."""
     is_undecided: bool = False
+    is_due: bool = False
+    """True if a record waits for it, or would but for an outage."""
     is_slowed: bool = False
     """True if the fault is a slow link or disk, whose effect no outage shows."""
     has_left: bool = False
@@ -91,6 +93,11 @@ class Reader:
 
     def is_active(self, now_ns: int) -> bool:
         return self.present is not None or (not self.has_left and now_ns - self.cursor["asked_ns"] < ACTIVE_NS)
+
+    def left_lag(self, committed: Mapping[str, int]) -> int:
+        """Return its lag after its group has gone. Without a commit, its last response counts as read."""
+        sent = self.cursor["limit"] if self.cursor["sent_ns"] else 0
+        return max(0, self.end - max(self.offset, committed.get(self.partition, sent)))
 
     def recent_pace(self) -> Pace:
         """Return the second highest of each recent value. The highest may be that of the consumer's start."""
@@ -188,3 +195,4 @@ class Reader:
             self.present = Stall(groups, began_ns, ended_ns, lag, is_ongoing, None if is_ongoing else ended_ns)
         is_late = self.behind is not None and now_ns - after_ns > READ_NS
         self.is_undecided = has_members and (is_late or (bool(was_out) and cursor["asked_ns"] < was_out[-1].stop))
+        self.is_due = began_ns < ended_ns == now_ns

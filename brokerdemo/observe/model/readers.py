@@ -38,6 +38,8 @@ class _Watch:
     member: Member
     readers: dict[str, list[Reader]]
     again: Counter[Reader] = field(default_factory=Counter)
+    left_lags: dict[str, int] = field(default_factory=dict)
+    """The lag that each group without members was first seen to have left, or 0 if it had finished."""
 
     @property
     def until_ns(self) -> float:
@@ -56,6 +58,15 @@ class _Watch:
             if stall.ended_ns > self.member.t0_ns and (stall.began_ns < calm_ns or is_late_and_long):
                 calm_ns = max(calm_ns, stall.caught_up_ns or inf)
                 yield stall
+
+    def note_left_lag(self, group: str, own: Sequence[Reader], committed: Mapping[str, int], now_ns: int) -> int:
+        """Return the lag that a group without members has left. An outage may hide it until its end."""
+        if group not in self.left_lags and now_ns < self.until_ns:
+            furthest = {reader.partition: reader for reader in sorted(own, key=lambda reader: reader.offset)}
+            lag = sum(reader.left_lag(committed) for reader in furthest.values())
+            if lag or not any(reader.is_due for reader in own):
+                self.left_lags[group] = lag
+        return self.left_lags.get(group, 0)
 
 
 class Readers:
@@ -97,7 +108,7 @@ class Readers:
                 reader.look(now_ns, ends.get(partition), outages, has_members=has_members)
                 self._check_commits(reader, earlier)
             readers[:] = [each for each in readers if each.groups and (each in watched or each.is_active(now_ns))]
-        readings = {watch.member.id: self._readings(watch) for watch in self._watches}
+        readings = {watch.member.id: self._readings(watch, now_ns) for watch in self._watches}
         self._close_watches(now_ns, readings)
         return readings
 
@@ -210,7 +221,7 @@ class Readers:
         if watch.readers:
             self._watches = [*self._watches[1 - WATCHES_MAX :], watch]
 
-    def _readings(self, watch: _Watch) -> dict[str, GroupReading]:
+    def _readings(self, watch: _Watch, now_ns: int) -> dict[str, GroupReading]:
         """Return the reading of each group."""
         until_ns, readings = watch.until_ns, {}
         on_partition = defaultdict[str, set[Reader]](set)
@@ -226,8 +237,13 @@ class Readers:
             if doubtful:
                 reading["client_id"] = doubtful[0].cursor["client_id"]
             reading["read_again"] = None if shared else sum(watch.again[reader] for reader in own)
-            if not self._has_members(group):
-                reading["is_gone"] = True
+            if self._has_members(group):
+                watch.left_lags.pop(group, None)
+                continue
+            reading["is_gone"] = True
+            committed = self._groups[group]["offsets"] if group in self._groups else {}
+            if left_lag := watch.note_left_lag(group, own, committed, now_ns):
+                reading["left_lag"] = left_lag
         return readings
 
     def _close_watches(self, now_ns: int, readings: Mapping[str, Mapping[str, GroupReading]]) -> None:
@@ -241,7 +257,7 @@ class Readers:
             is_undecided = is_open and any(reader.is_undecided for reader in readers)
             self.is_undecided |= is_undecided or any(not reading.get("is_gone") for reading in behind)
             self.is_watching |= self.is_undecided or is_open
-            if is_open or behind:
+            if is_open or behind or any(watch.left_lags.values()):  # such a group may return
                 remaining.append(watch)
         self._watches = remaining
         oldest_ns = min((watch.member.t0_ns for watch in remaining), default=inf)

@@ -119,6 +119,8 @@ def _whole_reading(readings: Sequence[GroupReading]) -> GroupReading:
     whole["peak_lag"] = max(reading["peak_lag"] for reading in readings)
     whole["caught_up_ms"] = None if None in caught_up else max(ms or 0 for ms in caught_up)
     whole["read_again"] = None if None in again else sum(count or 0 for count in again)
+    if left_lag := readings[-1].get("left_lag"):
+        whole["left_lag"] = left_lag
     return whole
 
 
@@ -366,16 +368,19 @@ def stalled_groups(reports: Reports) -> list[t.GroupStalled]:
     users = users_of(reports, reports[0].get("t_ns", 0) if reports else 0)
     statements: dict[object, t.GroupStalled] = {}
     for group, reading in users["readers"].items():
-        if not (reading["stalled_ms"] or reading["read_again"]):
+        if not (reading["stalled_ms"] or reading["read_again"] or "left_lag" in reading):
             continue
         stall = tuple(reading["partitions"]), reading["stalled_ms"], reading["is_ongoing"]
         lag = reading["peak_lag"], reading["caught_up_ms"], reading["read_again"]
         stalled = t.GroupStalled((), *stall, *lag, reading.get("is_gone", False), reading.get("client_id"))
+        stalled = stalled._replace(left_lag=reading.get("left_lag", 0))
         if stalled.client_id is None and (outage := users["groups"].get(group)) and outage["ms"] > NOTABLE_MS:
             stalled = stalled._replace(outage=next(iter(_groups_out({group: outage})), None))
         key = group if stalled.client_id is None else stalled
         statements[key] = stalled._replace(subjects=(*statements.get(key, stalled).subjects, group))
-    return sorted(statements.values(), key=lambda stalled: (stalled.is_stalled, stalled.ms), reverse=True)
+    return sorted(
+        statements.values(), key=lambda stalled: (stalled.is_stalled, stalled.left_lag, stalled.ms), reverse=True
+    )
 
 
 def _rank_of_silence(silent: t.ProducerSilent) -> tuple[bool, bool, float, str]:

@@ -309,6 +309,8 @@ class GroupStalled(NamedTuple):
     client_id: str | None = None
     """If it is not known whether the stalled consumer is in one of these groups, or in which."""
     outage: GroupsOut | None = None
+    left_lag: int = 0
+    """The lag with which the group was first seen without members."""
 
     @property
     def is_ongoing(self) -> bool:

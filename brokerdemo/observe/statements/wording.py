@@ -514,8 +514,10 @@ def _group_stalled(stalled: t.GroupStalled, most: int) -> str:
     if stalled.client_id is not None:
         whose = f"of one of the groups {some(stalled.subjects, most)}" if stalled.subjects[1:] else f"perhaps of {who}"
         who = f"a consumer with the shared client id {stalled.client_id} ({whose})"
+    left = f"was left with no members and a lag of {stalled.left_lag}"
     if not stalled.ms:
-        return f"{who} read {again} again"
+        facts = [f"read {again} again"] * bool(stalled.read_again) + [left] * bool(stalled.left_lag)
+        return f"{who} {', and '.join(facts)}"
     length = f"{_inflect('[|up to ]', stalled.partitions)}{readable_ms(stalled.ms)}"
     nothing = f"nothing of {some(stalled.partitions, most)} for {length}"
     parts = [f"{who} has read {nothing} so far" if stalled.is_stalled else f"{who} read {nothing}"]
@@ -530,6 +532,8 @@ def _group_stalled(stalled: t.GroupStalled, most: int) -> str:
         parts.append(f"it {_outage_of_groups(stalled.outage)}")
     if stalled.is_gone and stalled.is_ongoing:
         parts.append("it has no members")
+    elif stalled.left_lag:
+        parts.append(f"then the group {left}")
     return "; ".join(parts)
 
 

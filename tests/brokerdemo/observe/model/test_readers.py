@@ -77,7 +77,7 @@ class Shop:
     def sample(self):
         groups, model, now_ns = {}, self.log.model, t_ns(self.now_ms)
         for each in filter(lambda each: each.group, self.consumers):
-            offsets = {"t/0": self.committed.get(each.group, 0)}
+            offsets = {"t/0": self.committed[each.group]} if each.group in self.committed else {}
             group = groups.setdefault(each.group, {"topics": ["t"], "members": [], "offsets": offsets})
             group["members"] += [{"client_id": each.client_id, "host": "127.0.0.1"}] * each.is_open
         during = model.latest and Disruptions(model.latest[0], model.state, model.outages, now_ns)
@@ -197,12 +197,72 @@ def test_a_response_that_a_cut_holds_up_is_read_when_it_leaves(shop):
     assert shop.reading(3_000)["stalled_ms"] == 2_490
 
 
-def test_a_group_that_leaves_is_not_stalled(shop):
-    consumer = shop.add()
+LEFT = "was left with no members and a lag of 50"
+
+
+@pytest.mark.parametrize("commits", [False, True])
+def test_a_group_that_leaves_with_a_lag_is_reported_but_not_as_stalled(shop, commits):
+    consumer, _ = shop.add(), shop.add("audit")
+    consumer.commits = commits
     shop.inject()
     shop.until(500)
     consumer.on = consumer.is_open = False
-    assert (shop.said(5_000), shop.reading(5_000)["is_gone"], shop.readers.is_undecided) == ([], True, False)
+    assert (shop.said(5_000), shop.reading(5_000)["is_gone"]) == ([f"group billing {LEFT}"], True)
+    assert not shop.readers.is_undecided
+
+
+@pytest.mark.parametrize("commits", [False, True])
+def test_a_group_that_has_finished_is_not_reported_for_later_records(shop, commits):
+    consumer = shop.add()
+    consumer.commits = commits
+    shop.inject()
+    shop.until(500)
+    shop.write_every_ms, consumer.on, consumer.is_open = 0, False, False
+    last = SimpleNamespace(where=("t", 0), partition=SimpleNamespace(leader_epoch=1), log=Mock(log_end_offset=351))
+    shop.stamps.append(500)  # no later fetch confirms the response with this record
+    shop.activity.note(consumer.fetch, last, 350, 351, Mock())
+    consumer.fetch.note_sent()
+    shop.committed = dict.fromkeys(shop.committed, 351)
+    shop.until(1_000)
+    shop.write_every_ms = STEP_MS
+    assert shop.said(5_000) == []
+
+
+@pytest.mark.parametrize(("write_every_ms", "lines"), [(STEP_MS, [f"group billing {LEFT}"]), (0, [])])
+def test_a_group_that_leaves_in_an_outage_has_finished_only_if_the_flow_had_ended(shop, write_every_ms, lines):
+    consumer = shop.add()
+    shop.until(-2_000)
+    shop.write_every_ms = write_every_ms
+    shop.inject("kill", 1)
+    shop.has_leader, shop.write_every_ms, consumer.on, consumer.is_open = False, 0, False, False
+    shop.until(1_500)
+    shop.log.lose(1_500, 1)
+    shop.log.elect(1_500, 2, [2, 3])
+    shop.has_leader, shop.write_every_ms = True, STEP_MS
+    assert shop.said(5_000) == lines
+
+
+@pytest.mark.parametrize(
+    ("left_ms", "end"), [(2_500, f"400 ms; then the group {LEFT}"), (70_500, "was gone after 400 ms")]
+)
+def test_a_group_that_leaves_after_its_stall_is_reported_unless_that_is_much_later(shop, left_ms, end):
+    consumer = shop.add()
+    shop.fail_over()
+    shop.stall(consumer, 400)
+    shop.until(left_ms)
+    consumer.on = consumer.is_open = False
+    assert shop.said(left_ms + 2_000)[0].endswith(end)
+
+
+def test_a_group_that_returns_was_stalled_meanwhile(shop):
+    consumer = shop.add()
+    shop.fail_over()
+    shop.until(500)
+    consumer.on = consumer.is_open = False
+    shop.until(69_990)
+    shop.add(offset=consumer.offset)
+    over = "group billing read nothing of t/0 for 69.5 s; its lag rose to 6950, and was gone after 70.0 s"
+    assert (shop.said(71_000), "is_gone" in shop.reading(71_000)) == ([over], False)
 
 
 def test_records_that_consumers_may_not_see_yet_stall_them(shop):
