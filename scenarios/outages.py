@@ -31,7 +31,8 @@ async def cut(cluster: Cluster, hold_s: float) -> None:
 
 
 async def restart(cluster: Cluster, _hold_s: float) -> None:
-    await cluster.restart("all", rolling=True, within="3m")
+    """Our brokers start at once, which no rule would notice. So each stays down for about as long as a JVM needs."""
+    await cluster.restart("all", rolling=True, within="3m", down_for=None if cluster.external else "10s")
 
 
 async def kill_two(cluster: Cluster, hold_s: float) -> None:
@@ -71,9 +72,9 @@ async def outages(cluster: Cluster, hold: str = "45s", faults: tuple[Name, ...] 
     """Six faults, one after the other, show when your alert rules would have paged you.
 
     Run it with `--alerts rules.yaml`. A leader is killed, paused and cut from its clients, all brokers are restarted,
-    two are lost, and the consumer stops reading. Each fault lasts for `--vary hold=45s`. Then the cluster is healed,
-    and the alerts get time to clear. `--vary faults=kill+stall` chooses among `kill`, `pause`, `cut`, `restart`,
-    `kill-two` and `stall`. An external cluster gets no cut.
+    two are lost, and the consumer stops reading. A restart takes 10 s, and each other fault lasts for `--vary
+    hold=45s`. Then the cluster is healed, and the alerts get time to clear. `--vary faults=kill+stall` chooses among
+    `kill`, `pause`, `cut`, `restart`, `kill-two` and `stall`. An external cluster gets no cut.
 
     Watch for: a blind spot is a fault that has hurt clients without an alert, and noise is an alert without harm.
     """
