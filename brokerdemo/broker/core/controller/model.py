@@ -236,9 +236,13 @@ class ControllerView:
 
     @property
     def receivers(self) -> dict[int, str]:
-        """The `racks` without the brokers that an operator's moves are emptying of the users' topics."""
+        """The `racks` without the brokers that an operator's moves are emptying of the users' topics.
+
+        A broker that a later automatic move has left out of such a topic is still due its share.
+        """
         of_users = {name: topic for name, topic in self.topics.items() if name not in OWN_TOPICS}
-        emptied = set[int]().union(*leaving_of(of_users).values()) - holders_of(of_users)
+        leaving = [(name, broker) for (name, _), brokers in leaving_of(of_users).items() for broker in brokers]
+        emptied = {b for name, b in leaving if b not in of_users[name].topic.placed_without} - holders_of(of_users)
         return {broker: rack for broker, rack in self.racks.items() if broker not in emptied}
 
 

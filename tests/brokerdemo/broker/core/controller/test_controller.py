@@ -308,6 +308,14 @@ def test_a_broker_that_is_drained_onto_a_new_one_stays_empty() -> None:
     assert [sorted(assignment.replicas) for assignment in tree.topic("t").partitions.values()] == [[2, 3, 4]] * 2
 
 
+@pytest.mark.parametrize(("placed_without", "receivers"), [((), [2, 3]), ((1,), [1, 2, 3])])
+def test_an_operator_has_not_emptied_a_broker_that_a_later_move_has_left_out(placed_without, receivers) -> None:
+    tree, _, version = cluster(3, HOME)
+    moving = ReplicaAssignment((2, 3, 1), adding=(3,), removing=(1,), before=(2, 1), leaving=(1,))
+    tree.put(znodes.topic_path("t"), Topic("id", {0: moving}).leaving_out(placed_without).encode())
+    assert list(tree.view(version).receivers) == receivers
+
+
 def held(tree: ModelTree) -> Counter[int]:
     """Count each broker's replicas of the topic t."""
     return Counter(broker for assignment in tree.topic("t").partitions.values() for broker in assignment.replicas)
