@@ -81,6 +81,8 @@ RETRIABLE_ERRORS = {
     Wait.FOR_REPAIR: ErrorCode.REPLICA_NOT_AVAILABLE,
 }
 HINTED = (ErrorCode.NOT_LEADER_OR_FOLLOWER, ErrorCode.FENCED_LEADER_EPOCH)
+# Earlier versions could name the leader but not its address. kafka-python crashes if it does not know that broker.
+HINTS_SINCE = 16
 
 
 @handles(FETCH)
@@ -125,6 +127,7 @@ class _Fetch:
         body.max_bytes, body.min_bytes = min(body.max_bytes, limit_bytes), min(body.min_bytes, limit_bytes)
         self._apis = apis
         self._body = body
+        self._version = request.version
         self._magic = MESSAGE_SETS.get(request.version)
         self._pending = pending
         self._client_id = request.client_id or ""
@@ -132,7 +135,6 @@ class _Fetch:
         self._follower, self._broker_epoch = sender.replica_id, sender.replica_epoch
         self._followers_serve = apis.replica_manager.followers_serve
         self._rack = body.rack_id if self._followers_serve and self._follower < 0 else ""
-        self._accepts_follower = self._follower < 0 and request.version >= FOLLOWERS_SERVE_SINCE
         self._read_committed = body.isolation_level == READ_COMMITTED
         self._found_bytes = 0
         self._throttled_bytes = 0  # counted apart, so that they take no room from in-sync replicas
@@ -386,7 +388,8 @@ class _Fetch:
     @property
     def _may_read_follower(self) -> bool:
         stops_like_kafka = self._apis.replica_manager.stopping and not self._apis.metadata.takes_shortcuts
-        return bool(self._rack) or (stops_like_kafka and self._accepts_follower)
+        accepts_follower = self._follower < 0 and self._version >= FOLLOWERS_SERVE_SINCE
+        return bool(self._rack) or (stops_like_kafka and accepts_follower)
 
     def _read_replica(self, replica: Replica, asked: FetchPartition) -> int | None:
         if replica.partition.role is not Role.LEADER:
@@ -475,7 +478,7 @@ class _Fetch:
     def _reject(self, asked: FetchPartition, error: ErrorCode, topic: str = "") -> PartitionData:
         self._urgent = True
         data = PartitionData(partition_index=asked.partition, error_code=error, high_watermark=-1, records=b"")
-        if error in HINTED:
+        if error in HINTED and self._version >= HINTS_SINCE:
             data.current_leader, endpoint = self._apis.leader_hint(topic, asked.partition, self._pending.listener)
             if endpoint is not None:
                 self._endpoints[endpoint.node_id] = endpoint

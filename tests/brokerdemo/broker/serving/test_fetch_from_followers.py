@@ -22,6 +22,7 @@ from brokerdemo.broker.settings.model import CLUSTER
 from brokerdemo.broker.timers import Timers
 from brokerdemo.broker.znodes import PartitionState, ReplicaAssignment, Worker
 from brokerdemo.kafka.api.fetch import FETCH, FetchPartition, FetchRequest, FetchTopic
+from brokerdemo.kafka.api.metadata import LeaderIdAndEpoch
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.record_batch import Record, batches, build
 from brokerdemo.kafka.server_connection import Request
@@ -202,6 +203,17 @@ async def test_a_follower_rejects_without_naming_a_high_watermark(
 ) -> None:
     (data,) = follower.ask(rack, offset, epoch=epoch)
     assert (data.error_code, data.high_watermark) == (error, -1)
+
+
+@pytest.mark.parametrize(("version", "has_hint"), [(12, False), (15, False), (16, True)])
+async def test_a_rejection_names_the_leader_only_in_a_version_that_has_its_address(
+    follower: Broker, version: int, has_hint: bool
+) -> None:
+    hint = LeaderIdAndEpoch(leader_id=2, leader_epoch=4)
+    follower.apis.leader_hint = lambda *_: (hint, None)
+    (data,) = follower.ask("", 0, epoch=3, version=version)
+    assert data.error_code == ErrorCode.FENCED_LEADER_EPOCH
+    assert data.current_leader == (hint if has_hint else None)
 
 
 @pytest.mark.parametrize("change", ["removed", "leaderless", "records lost", "log discarded", "fenced"])
