@@ -70,8 +70,10 @@ def run(config: Config, server_log: ServerLog, *, ready_fd: int | None = None) -
     except PortTakenError as error:
         print(error, file=sys.stderr)
         return EXIT_PORT
-    except (StorageError, ConfigError, BaseExceptionGroup) as failure:
+    except (StorageError, ConfigError, KeyboardInterrupt, BaseExceptionGroup) as failure:
         reason = first_leaf(failure)
+        if isinstance(reason, KeyboardInterrupt):  # SIGINT came before `_end_at_signal` could receive it
+            return EXIT_OK
         if isinstance(reason, ConfigError):
             print(f"Cannot use the settings: {reason.located(config.places)}", file=sys.stderr)
             return EXIT_SETTINGS

@@ -186,3 +186,12 @@ def test_a_signal_ends_the_server_cleanly_as_soon_as_it_is_ready(ending: signal.
         os.kill(server.pid, ending)
         assert server.ended_within(10)
         assert server.stop() == 0
+
+
+@pytest.mark.parametrize("step", ["_Server", "_end_at_signal"])
+def test_ctrl_c_during_the_start_ends_the_server_without_an_error(step: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    def interrupt(*_arguments: object, **_keywords: object) -> None:
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(f"coordination.server.main.{step}", interrupt)
+    assert main(["serve", "--in-memory", "--port", "0"]) == 0
