@@ -37,8 +37,8 @@ def add(app: typer.Typer) -> None:
     )(kill)
     app.command(
         epilog=opt.examples(
-            "brokerdemo pause controller --for 3s  # its session expires meanwhile",
             "brokerdemo pause 2 --for 300ms        # too short to cause a failover",
+            "brokerdemo pause controller --for 3s  # its session expires meanwhile",
         )
     )(pause)
     app.command(epilog=opt.examples("brokerdemo resume 2", "brokerdemo resume all"))(resume)
