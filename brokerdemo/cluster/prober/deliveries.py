@@ -103,9 +103,9 @@ class Deliveries:
         return round(max(0, max(behind, default=0) - began_ns) / NS_PER_MS, 3)
 
     def longest_wait_ms(self, began_ns: int, ended_ns: int) -> float:
-        """Return the longest time until a record was read, among those that were read in this period."""
+        """Return the longest time within this period for which a record waited. Only those that were read count."""
         times = zip(self._due_ns, self._read_ns, strict=True)
-        return max((read - due for due, read in times if began_ns <= read < ended_ns), default=0) / NS_PER_MS
+        return max([0, *(min(read, ended_ns) - max(due, began_ns) for due, read in times)]) / NS_PER_MS
 
     def end_period(self, written: dict[int, int], now_ns: int) -> Delivered:
         """Return the figures since the last call, and forget them. The records of `written` should have been read."""

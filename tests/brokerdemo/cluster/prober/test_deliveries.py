@@ -43,6 +43,13 @@ def test_readers_have_caught_up_after_their_last_late_record(writable_ms, next_m
     assert deliveries.caught_up_ms(100 * MS, writable_ms * MS, next_ms and next_ms * MS) == caught_up_ms
 
 
+def test_a_wait_is_divided_among_the_periods_that_it_spans():
+    deliveries = Deliveries(b"a")
+    deliveries.read(written(deliveries, 1000), 9000 * MS)
+    periods = [(0, 500), (500, 6000), (6000, 9500), (9500, 9900)]
+    assert [deliveries.longest_wait_ms(began * MS, ended * MS) for began, ended in periods] == [0, 5000, 3000, 0]
+
+
 def test_a_period_keeps_its_peak_in_few_points_and_leaves_nothing_behind():
     deliveries = Deliveries(b"a")
     for ms in range(3000):
