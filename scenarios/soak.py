@@ -31,8 +31,9 @@ async def soak(
         raise error
     await trio.sleep(quiet_s)  # healthy time between two faults, and not a wait for an event
     kind = CHOICES[cluster.random.choice(kinds)]()
+    has_demo = any(topic["name"] == "demo" for topic in cluster.view.status["topics"])  # that of `--on` may lack it
     # Only the prober's topic has records to damage.
-    topic = "__prober" if isinstance(kind, Corruption) else "demo"
+    topic = "demo" if has_demo and not isinstance(kind, Corruption) else "__prober"
     leader = f"leader:{topic}/{cluster.random.randrange(len(cluster.view.topic(topic)))}"
     (fault,) = await cluster.begin(kind.key, leader)
     await cluster.writable(fault)

@@ -362,6 +362,13 @@ def test_a_threshold_of_the_command_line_counts(home: Path, call: Call, shared: 
     assert f" --on {SHARED}" in out, "the suggested rerun keeps the cluster"
 
 
+@pytest.mark.processes
+def test_a_soak_needs_no_topic_of_its_own_on_a_running_cluster(call: Call) -> None:
+    with fresh_cluster(UpOptions(name="bare", brokers=3, topics=(), base_port=0)) as name:
+        code, out, err = call("soak", "--on", name, "--vary", "kinds=kill", "--vary", "quiet_s=0")
+    assert code == 0, out + err
+
+
 @pytest.mark.parametrize("flag", ["recovery:max<1", "recovery_ms:count<1000", "recovery_ms"])
 def test_an_invalid_threshold_is_rejected_before_any_run(flag: str, home: Path, call: Call) -> None:
     code, out, err = call(str(write(home, "fine", "pass")), "--threshold", flag)
