@@ -304,7 +304,10 @@ class Startup:
     def _start_exporter(self) -> None:
         """With `--metrics`, serve the series of topics and lag, and write prometheus.yml."""
         context = self._context
-        if context.scrape_targets is not None:
+        if context.scrape_targets is None:  # the ports of an earlier start may belong to another cluster by now
+            context.paths.prometheus_config.unlink(missing_ok=True)
+            context.paths.prometheus_targets.unlink(missing_ok=True)
+        else:
             context.scrape_targets.write_configuration()
             listener = socket.create_server((LOOPBACK, context.new_metrics_port(prometheus_files.EXPORTER, 1)))
             context.nursery.start_soon(lag_exporter.serve, listener, context.running_addresses)

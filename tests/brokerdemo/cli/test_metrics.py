@@ -12,6 +12,7 @@ import pytest
 import yaml
 from prometheus_client.parser import text_string_to_metric_families
 
+from brokerdemo.cluster import state_dir
 from brokerdemo.cluster.processes import warm_up
 from brokerdemo.common.errors import ClusterError
 from brokerdemo.common.series import SERIES
@@ -142,3 +143,12 @@ def test_a_missing_library_is_named_with_its_installation(monkeypatch: pytest.Mo
     with pytest.raises(ClusterError, match="--metrics needs prometheus_client") as raised:
         warm_up.import_metrics()
     assert "pip install prometheus-client" in raised.value.do
+
+
+def test_a_start_without_metrics_removes_the_targets_of_an_earlier_one(cli: Cli, up) -> None:
+    place = state_dir.layout()
+    place.prepare()
+    for file in (place.prometheus_config, place.prometheus_targets):
+        file.write_text("[]")
+    assert cli("up -d -n 1 --base-port auto --load 0 --topic none").code == 0
+    assert list(place.state_dir.glob("prometheus*")) == []
