@@ -291,7 +291,7 @@ class ClusterContext:
         return round((time.monotonic_ns() - self._started_ns) / 1e6, 1)
 
     def write_cluster_json(self) -> None:
-        """Write cluster.json: the pids, ports and addresses that commands need if the supervisor does not respond."""
+        """Write cluster.json: the pids and addresses that commands need if the supervisor does not respond."""
         if self.brokers.stopping:
             return
         children = [
@@ -310,7 +310,6 @@ class ClusterContext:
             "version": version(),
             "socket": os.fspath(self.paths.socket_path),
             "connect": self.brokers.connect,
-            "ports": {str(broker.broker_id): broker.port for broker in self.brokers.by_id.values()},
             "processes": processes,
             "data": os.fspath(self.data.root),
             "keeps_data": self.data.is_reused or not self.embedded,
