@@ -13,7 +13,7 @@ from unittest.mock import patch
 import trio
 
 from brokerdemo.broker.replication import replica_fetcher
-from brokerdemo.broker.settings.definitions import REPLICA_LAG_TIME_MAX_MS
+from brokerdemo.broker.settings.definitions import OFFSETS_COMMIT_TIMEOUT_MS, REPLICA_LAG_TIME_MAX_MS
 
 from . import operations
 from .clients.client import Client
@@ -32,7 +32,10 @@ FINISH_WITHIN_S = 120
 LATENCIES = (0.03, 0.06, 0.1)
 """The one-way delays of a slow link, in session timeouts. The reference of `slow` promises progress up to the last."""
 LATENCY_PER_LAG_MAX = 0.1
-"""The highest delay between brokers, in `replica.lag.time.max.ms`. A much slower follower cannot stay in sync."""
+"""The highest delay between brokers, in `replica.lag.time.max.ms` and in `offsets.commit.timeout.ms`.
+
+A much slower follower cannot stay in sync, or makes every commit time out.
+"""
 REFENCE_AFTER = 10
 """How often a broker behind a crawling link is fenced again, in session timeouts."""
 PARTITION_BYTES_MAX = replica_fetcher.PARTITION_BYTES_MAX
@@ -107,7 +110,8 @@ class Degradation:
     def _slow_links_between_brokers(self, broker_id: int) -> Iterator[None]:
         """Slow the links, and lift the seed's fetch limit: with one batch per round trip, no follower keeps up."""
         hosts = [host_of(each) for each in self._cluster.brokers]
-        lag_s = self._cluster.brokers[broker_id].broker._live.present.get(REPLICA_LAG_TIME_MAX_MS) / 1000
+        settings = self._cluster.brokers[broker_id].broker._live.present
+        lag_s = min(settings.get(REPLICA_LAG_TIME_MAX_MS), settings.get(OFFSETS_COMMIT_TIMEOUT_MS)) / 1000
         delay_s = min(self._random.choice(LATENCIES) * self._session_s, LATENCY_PER_LAG_MAX * lag_s)
         with (
             patch.object(replica_fetcher, "PARTITION_BYTES_MAX", PARTITION_BYTES_MAX),

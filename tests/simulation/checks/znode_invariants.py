@@ -33,6 +33,8 @@ class ZnodeInvariants(Observer):
         self._dismissed: set[tuple[Key, int]] = set()
         """The partition and the broker epoch of each follower that may not rejoin."""
         self._departed: set[tuple[BrokerProcess, int]] = set()
+        self._were_removing: dict[Key, tuple[int, ...]] = {}
+        """What each partition's previous move removed. The write that ends it may follow its cancellation."""
 
     def _check_txn(self, before: dict[Key, StoredPartition]) -> None:
         draining = set(znodes.parse_ids(self._stored.children(znodes.DRAINING)))
@@ -42,6 +44,8 @@ class ZnodeInvariants(Observer):
                 continue
             if received := draining.intersection(new.assignment.replicas) - set(old.assignment.replicas if old else ()):
                 kernel.fail(f"broker {min(received)} received a replica of {new} while it was being drained")
+            if old is not None and old.assignment.removing != new.assignment.removing:
+                self._were_removing[key] = old.assignment.removing
             if new.state is None:
                 continue
             if topic_id_bytes(new.state.topic_id) != key[0]:
@@ -50,7 +54,8 @@ class ZnodeInvariants(Observer):
                 kernel.fail(f"the ISR {new.state.isr} of {new} has a broker that is not a replica")
             if old is not None and old.state is not None:
                 self._check_leader_change(new, old.state, new.state)
-                self._check_followers(new, old.state, new.state)
+                if new.state != old.state:
+                    self._check_followers(new, old.state, new.state)
 
     def _check_followers(self, partition: StoredPartition, old: PartitionState, new: PartitionState) -> None:
         if new.leader == znodes.NO_LEADER or old.broker_epochs.get(old.leader) != new.broker_epochs[new.leader]:
@@ -58,7 +63,8 @@ class ZnodeInvariants(Observer):
         removed = set(old.isr) - set(new.isr)
         parameters = self._cluster.parameters
         is_synced = parameters.syncs_every_record(partition.topic) or "log.flush.interval.ms" in parameters.settings
-        if new.leader_epoch != old.leader_epoch and removed.isdisjoint(partition.assignment.removing) and not is_synced:
+        moved_away = {*partition.assignment.removing, *self._were_removing.pop(partition.key, ())}
+        if new.leader_epoch != old.leader_epoch and removed.isdisjoint(moved_away) and not is_synced:
             kernel.fail(f"the leader epoch of {partition} rose, although broker {new.leader} still leads it")
         for broker in set(new.isr) - set(old.isr):
             if (partition.key, new.broker_epochs[broker]) in self._dismissed:
