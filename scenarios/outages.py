@@ -1,5 +1,6 @@
 """Each kind of outage is held for some time, to see which of your alert rules fire."""
 
+import sys
 from collections.abc import Awaitable, Callable
 from typing import Literal
 
@@ -7,6 +8,9 @@ import trio
 
 from brokerdemo.common.durations import parse_ms
 from brokerdemo.scenario import Cluster, scenario
+
+CONTROL_S = 20
+"""How long the load runs before the first fault, to show the rules that fire without one."""
 
 
 def victims(cluster: Cluster) -> list[int]:
@@ -31,8 +35,7 @@ async def cut(cluster: Cluster, hold_s: float) -> None:
 
 
 async def restart(cluster: Cluster, _hold_s: float) -> None:
-    """Our brokers start at once, which no rule would notice. So each stays down for about as long as a JVM needs."""
-    await cluster.restart("all", rolling=True, within="3m", down_for=None if cluster.external else "10s")
+    await cluster.restart("all", rolling=True, within="3m")
 
 
 async def kill_two(cluster: Cluster, hold_s: float) -> None:
@@ -76,13 +79,17 @@ async def outages(cluster: Cluster, hold: str = "45s", faults: tuple[Name, ...] 
     hold=45s`. Then the cluster is healed, and the alerts get time to clear. `--vary faults=kill+stall` chooses among
     `kill`, `pause`, `cut`, `restart`, `kill-two` and `stall`. An external cluster gets no cut.
 
+    The load of 300 records a second goes to `__prober`. Its reader commits every 5 s, so a lag of 1,500 is normal.
+
     Watch for: a blind spot is a fault that has hurt clients without an alert, and noise is an alert without harm.
     """
     hold_s = parse_ms(hold) / 1000
+    await trio.sleep(min(hold_s, CONTROL_S))
     for name in faults or [name for name in FAULTS if name != "cut" or not cluster.external]:
         label, inject = FAULTS[name]
         await cluster.refresh()
         await cluster.mark(label)
+        print(f"  {label} ...", file=sys.stderr)
         await inject(cluster, hold_s)
         await cluster.heal()
         await cluster.readers.caught_up()

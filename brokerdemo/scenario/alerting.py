@@ -8,13 +8,14 @@ from functools import partial
 
 from brokerdemo.common.durations import NS_PER_MS
 from brokerdemo.common.errors import ClusterError
+from brokerdemo.common.event_types import FaultInjected
 from brokerdemo.observe.model.cluster_model import ClusterModel
 from brokerdemo.scenario.alert_report import harm_ms
 from brokerdemo.scenario.declare import Scenario
 from brokerdemo.scenario.run import Run, Trouble
 from brokerdemo.scenario.scenario_cluster import ScenarioCluster
 from brokerdemo.scenario.thresholds import NoValue, for_alert
-from brokerdemo.testing.harness.alerts.history import History, Period
+from brokerdemo.testing.harness.alerts.history import Alert, History, Period
 from brokerdemo.testing.harness.alerts.monitor import Monitor
 from brokerdemo.testing.harness.observation.waiting import Event
 
@@ -33,9 +34,11 @@ async def outlast_limits(scenario: Scenario, cluster: ScenarioCluster, monitor: 
 def _periods(cluster: ScenarioCluster, events: Sequence[Event], since_ns: int) -> Iterator[Period]:
     """Yield the period of each fault. One that begins before the cluster has recovered joins the previous one."""
     model = ClusterModel(events, cluster._past.state.copy())
-    kinds = {it: it.kind.group or it.kind.kind for it in model.faults.values()}
-    members = kinds | {it: it.began["action"] for it in model.stops.values() if not it.is_sequel}
-    periods = [Period(it.t0_ns, it.recovered_ns, fault=it.id, name=kind) for it, kind in members.items()]
+    stops = (it for it in model.stops.values() if not it.is_sequel)
+    periods = [Period(it.t0_ns, it.recovered_ns, fault=it.id, name=it.began["action"]) for it in stops]
+    for it in model.faults.values():
+        kind, healed_ns = it.kind.group or it.kind.kind, _healed_ns(events, it.injected)
+        periods.append(Period(it.t0_ns, it.recovered_ns, fault=it.id, name=kind, healed_ns=healed_ns))
     # An external cluster has no events of restarts.
     periods += [Period(*span, fault="restart", name="restart") for span in cluster._restarted_ns.items()]
     periods += [Period(t_ns, t_ns, fault="readers", name="readers") for t_ns in cluster.readers._changes_ns]
@@ -43,12 +46,30 @@ def _periods(cluster: ScenarioCluster, events: Sequence[Event], since_ns: int) -
     for period in [*later, None]:
         if period and period.began_ns < current.over_ns:
             current = current._replace(over_ns=max(current.over_ns, period.over_ns))
+            current = current._replace(healed_ns=max(current.healed_ns, period.healed_ns))
             continue
         marks = [
             str(it["label"]) for it in events if it["event"] == "mark" and since_ns < it["t_ns"] < current.began_ns
         ]
         yield current._replace(next_ns=period.began_ns if period else math.inf, name=[current.name, *marks][-1])
         since_ns, current = current.began_ns, period or current
+
+
+def _healed_ns(events: Sequence[Event], injected: FaultInjected) -> float:
+    """Return when a fault was healed, or its broker was started again."""
+    for event in (it for it in events if it["t_ns"] > injected["t_ns"]):
+        is_back = (
+            event["event"] in ("process_started", "broker_registered") and event.get("broker") == injected["target"]
+        )
+        if is_back or (event["event"] == "fault_healed" and event["fault"] == injected["fault"]):
+            return int(event["t_ns"])
+    return math.inf
+
+
+def _has_load(scenario: Scenario, events: Sequence[Event], period: Period) -> bool:
+    """Return True if the load was running when a period began. The scenario may have changed it."""
+    changes = [it["event"] for it in events if it.get("process") == "prober" and it["t_ns"] <= period.began_ns]
+    return changes[-1] != "process_exited" if changes else bool(scenario.load_per_s)
 
 
 async def note(run: Run, scenario: Scenario, cluster: ScenarioCluster, monitor: Monitor) -> None:
@@ -61,20 +82,25 @@ async def note(run: Run, scenario: Scenario, cluster: ScenarioCluster, monitor: 
     whole, faults = Period(periods[0].began_ns), []
     for period in periods:
         for name in dict.fromkeys(["", *(limit.alert for limit in scenario.thresholds)]):
-            _note_metrics(run, history, period, name, now_ns)
+            _note_metrics(run, history, period, name, whole.began_ns, now_ns)
         run.fault_kinds[period.fault] = period.fault  # so that a restart is no `{kill}`; `add_fault` has the others
-        fired = history.fired(period)
+        fired, not_counted = _detections(history, period, "", whole.began_ns)
         cleared_ns = max((alert.cleared_ns or math.inf for alert in fired), default=math.inf)
         waits_ms = [it["longest_ms"] for it in stalls if period.began_ns <= it["t_ns"] < period.next_ns]
         bounds = {"began_ns": period.began_ns, "ended_ns": min(period.next_ns, now_ns)}
         row: dict[str, object] = {"name": period.name, "fault": period.fault, "began_ms": whole.ms(period.began_ns)}
-        row["writes_ms"] = max(waits_ms, default=0) if scenario.load_per_s else None
+        has_load = _has_load(scenario, events, period)
+        row["writes_ms"] = max(waits_ms, default=0) if has_load else None
         row["reads_ms"] = (
-            (await cluster.readers._ask("waits", **bounds))["longest_wait_ms"] if scenario.readers else None
+            (await cluster.readers._ask("waits", **bounds))["longest_wait_ms"]
+            if scenario.readers and has_load
+            else None
         )
-        row["fired_ms"] = {it.name: period.ms(history.fired(period, it.name)[0].fired_ns or 0) for it in fired}
+        first = {it.name: next(other for other in fired if other.name == it.name) for it in fired}
+        row["fired_ms"] = {name: period.ms(alert.fired_ns or 0) for name, alert in first.items()}
+        row["not_counted"] = not_counted
         row["cleared_ms"] = period.ms(cleared_ns) if cleared_ns < math.inf else None
-        is_harmless = bool(scenario.load_per_s) and not harm_ms(row)
+        is_harmless = has_load and not harm_ms(row)
         faults.append(row | {"not_judged": history.doubts(period, now_ns, wants_silence=is_harmless)})
     times = ((it.name, it.pending_ns, it.fired_ns, it.cleared_ns or now_ns) for it in history.alerts)
     times = (it for it in times if it[-1] > history.began_ns)  # the others are due to Prometheus' own start
@@ -84,9 +110,19 @@ async def note(run: Run, scenario: Scenario, cluster: ScenarioCluster, monitor: 
         run.trouble = run.trouble or Trouble("not_judged", "story", why)
 
 
-def _note_metrics(run: Run, history: History, period: Period, name: str, now_ns: int) -> None:
+def _detections(history: History, period: Period, name: str, first_ns: int) -> tuple[list[Alert], list[str]]:
+    """Return the alerts that have detected a fault, and a sentence for each other rule that has fired in its period."""
+    fired = [(alert, history.why_no_detection(alert, period, first_ns)) for alert in history.fired(period, name)]
+    detections = [alert for alert, why in fired if not why]
+    detecting = {alert.name for alert in detections}
+    return detections, list(dict.fromkeys(f"{it.name} {why}" for it, why in fired if it.name not in detecting))
+
+
+def _note_metrics(run: Run, history: History, period: Period, name: str, first_ns: int, now_ns: int) -> None:
     fired = history.fired(period, name)
-    first_ms = period.ms(fired[0].fired_ns or 0) if fired else f"{name} has not fired" if name else "no alert has fired"
+    detections, why_not = _detections(history, period, name, first_ns)
+    why_not.append(f"{name} has not fired" if name else "no alert has fired")
+    first_ms = period.ms(detections[0].fired_ns or 0) if detections else why_not[0]
     for metric, value in ("alert_ms", first_ms), ("alerts_fired", len({alert.name for alert in fired})):
         key, doubts = for_alert(metric, name), history.doubts(period, now_ns, name, wants_silence=metric != "alert_ms")
         if doubts and not fired:

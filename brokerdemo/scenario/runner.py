@@ -311,7 +311,10 @@ def _rules_of(scenario: Scenario, options: RunOptions) -> Rules | None:
     if options.for_ms or options.against:
         raise ThresholdError("alert rules cannot be combined with --for or --against: use --repeat or --vary")
     if bool(options.external) != bool(scenario.alerts.targets):
-        raise ThresholdError("with alert rules, --bootstrap needs --targets FILE, and only it can have that")
+        why = (
+            "with alert rules, --bootstrap needs --targets FILE" if options.external else "--targets needs --bootstrap"
+        )
+        raise ThresholdError(why)
     loaded = Rules(scenario.alerts)
     for name in filter(None, (limit.alert for limit in limits)):
         loaded.check_name(name)

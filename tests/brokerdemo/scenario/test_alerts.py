@@ -74,7 +74,7 @@ def test_a_value_that_is_not_judged_neither_passes_nor_hides_a_failure():
 
 def fault(name, wait_ms, fired_ms, not_judged=()):
     times = {"began_ms": 0, "writes_ms": wait_ms, "reads_ms": None, "cleared_ms": 34_000 if fired_ms else None}
-    return {"name": name, "fired_ms": fired_ms, "not_judged": list(not_judged), **times}
+    return {"name": name, "fired_ms": fired_ms, "not_judged": list(not_judged), "not_counted": [], **times}
 
 
 NASTY = "<script>$a$\n```"
@@ -98,7 +98,7 @@ def test_the_table_shows_blind_spots_and_noise():
         "cut       30.0 s   -       none",
         "pause     9.00 s   -       none (see below)",
         "restart   < 1 s    -       Down +12.0 s       +34.0 s",
-        "blind spot: cut: clients waited for 30.0 s, and no judged rule fired",
+        "blind spot: cut: clients waited for 30.0 s, and no judged rule detected it",
         "noise: restart: Down fired, and no client waited for a second",
         "noise: <script>$a$\\n``` fired without a fault",
         "not judged: pause: Slow was pending since +2.00 s, but needs 3m",
@@ -200,6 +200,47 @@ def test_the_test_of_the_manual_passes(tmp_path):
     (PACKAGE.parent / "examples/alerts/rules.yaml").copy_into(tmp_path)
     code, out = run(tmp_path, *PLAIN)
     assert (code, "1 passed" in out) == (0, True), out
+
+
+RESTARTED = """
+groups:
+- name: late
+  rules:
+  - {alert: Restarted, expr: 'changes(process_start_time_seconds{job="kafka"}[30s]) > 0 unless on() maintenance'}
+  - {alert: Down, expr: 'up{job="kafka"} == 0 and hour() > 24', for: 3s}
+"""
+
+
+@needs_prometheus
+@pytest.mark.long
+def test_an_alert_that_only_the_repair_causes_leaves_a_blind_spot(tmp_path, home):  # noqa: F811
+    (tmp_path / "rules.yaml").write_text(RESTARTED)
+    words = ["outages", "--alerts", "rules.yaml", "--scrape-interval", "1s", "--threshold", "alert_ms:max<1m"]
+    result, text = run_scenario(home, tmp_path, *words, "--vary", "faults=kill", "--vary", "hold=12s")
+    assert result["thresholds"][0]["passed"] is False, text
+    assert "blind spot: kill a leader" in text
+    assert "not counted: kill a leader: Restarted became active only after the fault was undone" in text
+
+
+@needs_prometheus
+@pytest.mark.long
+@pytest.mark.brokers(n=2, metrics=True, like_kafka=True)
+def test_a_rule_sees_a_rolling_restart_as_on_kafka(brokers, tmp_path):
+    (tmp_path / "rules.yaml").write_text(RESTARTED.replace(" and hour() > 24", ""))
+    with brokers.prometheus(tmp_path / "rules.yaml", scrape_interval="1s"):
+        brokers.restart("all", rolling=True)
+        assert {alert.name for alert in brokers.alerts().fired} == {"Down", "Restarted"}
+
+
+@needs_prometheus
+@pytest.mark.long
+def test_an_alert_is_no_noise_if_the_load_was_stopped(tmp_path, home):  # noqa: F811
+    (tmp_path / "rules.yaml").write_text(RULES)
+    (tmp_path / "mine.py").write_text(MINE.replace("    await", '    await cluster.load("0")\n    await'))
+    words = ["mine.py", "--no-like-kafka", "--scrape-interval", "1s", "--alert-label", "env=prod"]
+    result, text = run_scenario(home, tmp_path, *words)
+    (killed,) = result["runs"][0]["alerts"]["faults"]
+    assert (list(killed["fired_ms"]), killed["writes_ms"], "noise: kill" in text) == (["Down"], None, False)
 
 
 STOPPING = """

@@ -6,10 +6,13 @@ An alert belongs to the period in which it became pending, so one that was activ
 import math
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
+from difflib import get_close_matches
+from functools import cache
 from typing import Final, NamedTuple
 
 from brokerdemo.common.durations import NS_PER_MS, NS_PER_S, format_ms, readable_ms
 from brokerdemo.common.events import JSON
+from brokerdemo.common.series import SERIES
 
 SLACK_NS: Final = 3 * NS_PER_S
 """How much more than two intervals a scrape or an evaluation may take, before there is a gap in the evidence."""
@@ -36,13 +39,14 @@ class Alert:
 
 
 class Period(NamedTuple):
-    """The time from a fault to the next one. The cluster had recovered from the fault at `over_ns`."""
+    """The time from a fault to the next one. It was undone at `healed_ns`, and had been overcome at `over_ns`."""
 
     began_ns: int
     over_ns: float = math.inf
     next_ns: float = math.inf
     fault: str = ""
     name: str = ""
+    healed_ns: float = math.inf
 
     def ms(self, t_ns: float) -> float:
         return round((t_ns - self.began_ns) / NS_PER_MS)
@@ -66,6 +70,7 @@ class History:
         self._gaps: list[tuple[int, int]] = []
         self._stamps: dict[object, tuple[str, int]] = {}  # of the scrapes and of each group, and since when
         self._active: dict[object, Alert] = {}
+        self._ignored: set[object] = set()  # active from the start in a rule that lacks series, as with `absent`
         self._errors: dict[str, str] = {}  # by expression
         self._has_judged_rule = False
 
@@ -75,25 +80,35 @@ class History:
         rules = [rule for group in groups for rule in group["rules"]]
         self._errors |= {rule["query"]: rule["lastError"] for rule in rules if rule.get("lastError")}
         reasons = [(rule, self._why_not_judged(rule, rules)) for rule in rules if rule["type"] == "alerting"]
-        self.not_judged = {rule["name"]: why for rule, why in reasons if why}
-        self._has_judged_rule = not all(why for _rule, why in reasons)
         changes, earlier, self._active = [], self._active, {}
-        for rule, seen in [(it, seen) for it, why in reasons if not why for seen in it["alerts"]]:
+        were_ignored, self._ignored = self._ignored, set()
+        for rule, why, seen in [(it, why, seen) for it, why in reasons for seen in it["alerts"]]:
             key = rule["query"], rule["duration"], *sorted(seen["labels"].items())
+            if why and key not in earlier and (not self.began_ns or key in were_ignored):
+                self._ignored.add(key)
+                continue
             new = Alert(rule["name"], seen["labels"], seen["annotations"], round(rule["duration"] * NS_PER_S), now_ns)
             alert = self._active.setdefault(key, earlier.pop(key, new))
-            self.alerts += [new] if alert is new else []
+            if alert is new:
+                self.alerts.append(new)
             is_firing_now = seen["state"] == "firing" and alert.fired_ns is None
-            alert.fired_ns = now_ns if is_firing_now else alert.fired_ns
-            changes += [(alert.name, seen["state"])] if alert is new or is_firing_now else []
+            if is_firing_now:
+                alert.fired_ns = now_ns
+            if alert is new or is_firing_now:
+                changes.append((alert.name, seen["state"]))
         for alert in earlier.values():
             alert.cleared_ns = now_ns
+        # A rule that has reacted to the cluster can do without the series that it lacks, as with `or` and `unless`.
+        reacted = {alert.name for alert in self.alerts} - {it["name"] for it in rules if it["query"] in self._errors}
+        self.not_judged = {rule["name"]: why for rule, why in reasons if why and rule["name"] not in reacted}
+        self._has_judged_rule = any(rule["name"] in reacted or not why for rule, why in reasons)
         still_active = {alert.name for alert in self._active.values()}
         return changes + [(alert.name, "inactive") for alert in earlier.values() if alert.name not in still_active]
 
     def _note_evidence(self, groups: Sequence[JSON], scraped: str, now_ns: int) -> None:
         self.gap_ns = max([self.gap_ns, *(round(2 * group["interval"] * NS_PER_S) + SLACK_NS for group in groups)])
-        self._gaps += [(self.evidence_ns, now_ns)] if now_ns - self.evidence_ns > self.gap_ns else []
+        if now_ns - self.evidence_ns > self.gap_ns:
+            self._gaps.append((self.evidence_ns, now_ns))
         for source, stamp in [
             ("scrapes", scraped),
             *(((it["file"], it["name"]), it["lastEvaluation"]) for it in groups),
@@ -113,7 +128,7 @@ class History:
                 return reasons[0]
             is_empty_record = recording and name in self.unmatched  # as that of `lag > 0` may rightly be
             if selector in self.unmatched and not is_empty_record:
-                return f"needs {name if name in self.unmatched else selector}"
+                return f"needs {name}{_similar(name)}" if name in self.unmatched else f"needs {selector}"
         return ""
 
     def of(self, period: Period, name: str = "") -> list[Alert]:
@@ -123,6 +138,13 @@ class History:
     def fired(self, period: Period, name: str = "") -> list[Alert]:
         """Return those of the same alerts that have fired, the earliest first."""
         return sorted((it for it in self.of(period, name) if it.fired_ns), key=lambda it: it.fired_ns or 0)
+
+    def why_no_detection(self, alert: Alert, period: Period, first_fault_ns: int) -> str:
+        """Return why an alert of a period does not show that its rule detects the fault, or "" if it does."""
+        same = (it for it in self.alerts if (it.name, it.labels) == (alert.name, alert.labels))
+        if any(it.fired_ns and self.began_ns < (it.cleared_ns or 0) and it.pending_ns < first_fault_ns for it in same):
+            return "also fired before the first fault"
+        return "became active only after the fault was undone" if alert.pending_ns > period.healed_ns else ""
 
     def why_blind(self, period: Period, now_ns: int, name: str = "") -> str:
         """Return why no alert, or none with a name, could have been noticed in a period. Otherwise return ""."""
@@ -152,6 +174,13 @@ class History:
                 doubts.setdefault(alert.name, f"was pending since +{since}, but needs {needed}")
         blind, fired = self.why_blind(period, now_ns, name), {alert.name for alert in self.fired(period)}
         return [blind] if blind else [f"{rule} {doubt}" for rule, doubt in doubts.items() if rule not in fired]
+
+
+@cache
+def _similar(name: str) -> str:
+    """Return a hint at the series that a name may have been meant for."""
+    matches = get_close_matches(name, SERIES, n=1, cutoff=0.95) if name not in SERIES else []
+    return f" (did you mean {matches[0]}?)" if matches else ""
 
 
 def _name_in(selector: str) -> str:

@@ -30,7 +30,9 @@ class AlertOptions:
         for name, value in self.labels.items():
             # A label such as `__address__` would redirect the scrapes, and `instance` tells the targets apart.
             if not value or name == "instance" or not re.fullmatch(r"(?!__)[A-Za-z_]\w*", name, re.ASCII):
-                why = "it needs a value, and a name that is not `instance` and does not begin with `__`"
+                why = (
+                    "it needs a value, and a name like `my_label2` that is not `instance` and does not begin with `__`"
+                )
                 raise ClusterError(Code.USAGE, f"the label {name!r} cannot be added", why, "env=production")
 
 

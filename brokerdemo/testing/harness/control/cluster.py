@@ -68,6 +68,7 @@ lazy from brokerdemo.testing.harness.alerts.history import Alert, Period
 lazy from brokerdemo.testing.harness.alerts.monitor import Alerts, Monitor
 
 Record = Callable[[str, float, str], None]
+KAFKA_START = "10s"
 # Timeout for each restart attempt of `heal`. It retries, because a restarted broker may depend on another broker
 # that was still exiting.
 HEAL_STEP_MS = 3_000
@@ -354,12 +355,16 @@ class Cluster(ClusterObserver):
             rolling: Restart one broker at a time, and wait until it is in sync before restarting the next.
             clean: Delete each broker's data before starting it.
             within: The timeout for each broker, from its start.
-            down_for: Leave each broker down for this long, such as `"5s"`.
+            down_for: Leave each broker down for this long, such as `"5s"`. While alert rules are evaluated with
+                Kafka's timing, a rolling restart defaults to the 10 s that Kafka needs to start.
             new_port: Start each broker on another port, with the same id and data. `bootstrap` then has that port.
 
         Returns:
             One result for each restarted process.
         """
+        is_monitored = self._monitor is not None and self._monitor.history.began_ns
+        if rolling and is_monitored and self.like_kafka and not self.external:
+            down_for = down_for or KAFKA_START  # no scrape would notice a broker that is back at once
         reply = await self._do(
             verbs.restart(
                 targets=[await self._choose(target)],

@@ -11,13 +11,13 @@ BLIND = "Prometheus was not scraping or not evaluating for a part of the time"
 class Lab:
     """Plays Prometheus, with an interval of a second. The expression of a rule is its name."""
 
-    def __init__(self, selectors=None, *, lacking=(), records=(), for_s=3):
+    def __init__(self, selectors=None, *, lacking=(), records=(), for_s=3, from_start=()):
         self.selectors = selectors or {"Down": ["up"]}
         self.history = History(self.selectors, 1000)
         self.history.unmatched &= set(lacking)
         self.records, self.for_s, self.now_s, self.errors = records, for_s, 100, {}
         self.stamps = {"scraped": 0, "evaluated": 0}
-        self.passes(2)
+        self.passes(2, *from_start)
         self.history.began_ns = self.now_ns
 
     @property
@@ -125,12 +125,42 @@ def test_a_fault_that_is_followed_at_once_is_not_judged():
 
 def test_a_rule_that_lacks_series_never_fires():
     selectors = {"Absent": ['pods{app="kafka"}', "up"], "Other": ['up{env="prod"}'], "Down": ["up"]}
-    lab = Lab(selectors, lacking=["pods", 'pods{app="kafka"}', 'up{env="prod"}'])
+    lab = Lab(
+        selectors, lacking=["pods", 'pods{app="kafka"}', 'up{env="prod"}'], from_start=[("Absent", "pending", "")]
+    )
     fault = lab.fault()
     assert lab.passes(5, ("Absent", "firing", "")) == []
     assert lab.history.not_judged == {"Absent": "needs pods", "Other": 'needs up{env="prod"}'}
     assert (lab.history.fired(fault), lab.doubts(fault)) == ([], [])
     assert lab.doubts(fault, "Absent") == ["Absent needs pods"]
+
+
+def test_a_rule_that_reacts_although_it_lacks_a_series_is_judged():
+    lab = Lab({"Down": ["maintenance", "up"]}, lacking=["maintenance"])
+    fault = lab.fault()
+    assert lab.history.not_judged == {"Down": "needs maintenance"}
+    lab.passes(5, FIRING)
+    assert ([alert.name for alert in lab.history.fired(fault)], lab.history.not_judged) == (["Down"], {})
+
+
+def test_a_misspelt_series_gets_a_hint():
+    name = "kafka_controller_kafkacontroller_offlinepartition{}count"
+    lab = Lab({"Typo": [name.format("")]}, lacking=[name.format("")])
+    assert lab.history.not_judged["Typo"].endswith(f"(did you mean {name.format('s')}?)")
+
+
+def test_an_alert_after_the_repair_or_without_a_fault_detects_nothing():
+    lab = Lab()
+    lab.passes(2, FIRING)
+    lab.passes(1)
+    fault = lab.fault()._replace(healed_ns=lab.now_ns + 3 * S)
+    lab.passes(3, FIRING, ("Down", "firing", "2"))
+    lab.passes(1, ("Down", "firing", "3"))
+    assert [lab.history.why_no_detection(alert, fault, fault.began_ns) for alert in lab.history.fired(fault)] == [
+        "also fired before the first fault",
+        "",
+        "became active only after the fault was undone",
+    ]
 
 
 def test_nothing_is_judged_if_no_rule_is():
