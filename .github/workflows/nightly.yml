@@ -30,6 +30,7 @@ jobs:
       - uses: actions/setup-python@v7
         with:
           python-version: "3.15"
+      - run: sudo apt-get update && sudo apt-get install --no-install-recommends prometheus
       - run: make test-long-${{ matrix.part }}
 
   new-examples:
