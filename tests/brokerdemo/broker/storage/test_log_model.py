@@ -108,7 +108,7 @@ class LogMachine(RuleBasedStateMachine):
         sent = self.sent(count, size)
         appended = self.log.append_as_leader(memoryview(sent), self.epoch)
         batch = self.take(sent, count)
-        assert appended == (batch.offset, batch.end - 1, False, self.now_ms)
+        assert appended == (batch.offset, batch.end - 1, False, self.now_ms, len(sent))
 
     @rule(number=st.integers(200, 250))
     def append_many(self, number: int) -> None:
@@ -157,7 +157,7 @@ class LogMachine(RuleBasedStateMachine):
         if back <= len(mine):
             again = mine[-back]
             appended = self.log.append_as_leader(memoryview(bytes(8) + again.stored[8:]), self.epoch)
-            assert appended == (again.offset, again.end - 1, True, again.timestamp_ms)
+            assert appended == (again.offset, again.end - 1, True, again.timestamp_ms, len(again.stored))
 
     @rule()
     def leave_a_gap(self) -> None:
