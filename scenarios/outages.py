@@ -69,7 +69,7 @@ Name = Literal[*FAULTS]
     readers=1,
     away=2,
     timeout="24h",
-    needs=["alerts", "kill"],
+    needs=["alerts", "kill", "pause", "restart"],
 )
 async def outages(cluster: Cluster, hold: str = "45s", faults: tuple[Name, ...] = ()) -> None:
     """Six faults, one after the other, show when your alert rules would have paged you.
