@@ -318,7 +318,6 @@ TestLog = LogMachine.TestCase
 TestLog.settings = examples(20, steps=30)
 
 
-@pytest.mark.long_except(6)
 @pytest.mark.parametrize("seed", [*seeds(20), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(20, 60))])
 async def test_three_replicas_keep_every_committed_record(seed: int, tmp_path: Path, monkeypatch) -> None:
     monkeypatch.setattr("brokerdemo.broker.storage.partition_log._UNSAVED_BATCHES_MAX", 7)
