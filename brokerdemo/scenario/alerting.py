@@ -41,7 +41,9 @@ def _periods(cluster: ScenarioCluster, events: Sequence[Event], since_ns: int) -
         periods.append(Period(it.t0_ns, it.recovered_ns, fault=it.id, name=kind, healed_ns=healed_ns))
     # An external cluster has no events of restarts.
     periods += [Period(*span, fault="restart", name="restart") for span in cluster._restarted_ns.items()]
-    periods += [Period(t_ns, t_ns, fault="readers", name="readers") for t_ns in cluster.readers._changes_ns]
+    for t_ns in cluster.readers._changes_ns:
+        replaced_ns = min((added_ns for added_ns in cluster.readers._added_ns if added_ns > t_ns), default=math.inf)
+        periods.append(Period(t_ns, t_ns, fault="readers", name="readers", healed_ns=replaced_ns))
     current, *later = sorted(it for it in periods if it.began_ns >= since_ns) or [Period(since_ns, name="no fault")]
     for period in [*later, None]:
         if period and period.began_ns < current.over_ns:
@@ -77,30 +79,16 @@ async def note(run: Run, scenario: Scenario, cluster: ScenarioCluster, monitor: 
     with suppress(ClusterError):  # the history then has a gap
         await monitor.settle(cleared=True)
     history, now_ns, events = monitor.history, time.monotonic_ns(), await cluster.events(since=cluster._past.seq)
-    stalls = [event for event in events if event["event"] == "writes_resumed"]
     periods = list(_periods(cluster, events, history.began_ns))
     whole, faults = Period(periods[0].began_ns), []
     for period in periods:
         for name in dict.fromkeys(["", *(limit.alert for limit in scenario.thresholds)]):
             _note_metrics(run, history, period, name, whole.began_ns, now_ns)
         run.fault_kinds[period.fault] = period.fault  # so that a restart is no `{kill}`; `add_fault` has the others
-        fired, not_counted = _detections(history, period, "", whole.began_ns)
-        cleared_ns = max((alert.cleared_ns or math.inf for alert in fired), default=math.inf)
-        waits_ms = [it["longest_ms"] for it in stalls if period.began_ns <= it["t_ns"] < period.next_ns]
-        bounds = {"began_ns": period.began_ns, "ended_ns": min(period.next_ns, now_ns)}
         row: dict[str, object] = {"name": period.name, "fault": period.fault, "began_ms": whole.ms(period.began_ns)}
-        has_load = _has_load(scenario, events, period)
-        row["writes_ms"] = max(waits_ms, default=0) if has_load else None
-        row["reads_ms"] = (
-            (await cluster.readers._ask("waits", **bounds))["longest_wait_ms"]
-            if scenario.readers and has_load
-            else None
-        )
-        first = {it.name: next(other for other in fired if other.name == it.name) for it in fired}
-        row["fired_ms"] = {name: period.ms(alert.fired_ns or 0) for name, alert in first.items()}
-        row["not_counted"] = not_counted
-        row["cleared_ms"] = period.ms(cleared_ns) if cleared_ns < math.inf else None
-        is_harmless = has_load and not harm_ms(row)
+        row |= await _waits(scenario, cluster, events, period._replace(next_ns=min(period.next_ns, now_ns)))
+        row |= _reactions(history, period, whole.began_ns)
+        is_harmless = row["writes_ms"] is not None and not harm_ms(row)
         faults.append(row | {"not_judged": history.doubts(period, now_ns, wants_silence=is_harmless)})
     times = ((it.name, it.pending_ns, it.fired_ns, it.cleared_ns or now_ns) for it in history.alerts)
     times = (it for it in times if it[-1] > history.began_ns)  # the others are due to Prometheus' own start
@@ -108,6 +96,31 @@ async def note(run: Run, scenario: Scenario, cluster: ScenarioCluster, monitor: 
     run.alerts = {"faults": faults, "spans": spans, "not_judged": history.not_judged}
     if why := history.why_blind(whole, now_ns):
         run.trouble = run.trouble or Trouble("not_judged", "story", why)
+
+
+async def _waits(
+    scenario: Scenario, cluster: ScenarioCluster, events: Sequence[Event], period: Period
+) -> dict[str, float | None]:
+    """Return the longest waits of the load and of its readers in a period. Each is None if nothing measured it."""
+    if not _has_load(scenario, events, period):
+        return {"writes_ms": None, "reads_ms": None}
+    stalls = (it for it in events if it["event"] == "writes_resumed" and period.began_ns <= it["t_ns"] < period.next_ns)
+    waits = {"writes_ms": max((stall["longest_ms"] for stall in stalls), default=0), "reads_ms": None}
+    if scenario.readers:
+        reply = await cluster.readers._ask("waits", began_ns=period.began_ns, ended_ns=period.next_ns)
+        waits["reads_ms"] = reply["longest_wait_ms"]
+    return waits
+
+
+def _reactions(history: History, period: Period, first_ns: int) -> dict[str, object]:
+    """Return when each rule detected a fault, when the last of those alerts cleared, and which others fired."""
+    fired, not_counted = _detections(history, period, "", first_ns)
+    fired_ms: dict[str, float] = {}
+    for alert in fired:
+        fired_ms.setdefault(alert.name, period.ms(alert.fired_ns or 0))
+    cleared_ns = max((alert.cleared_ns or math.inf for alert in fired), default=math.inf)
+    cleared_ms = period.ms(cleared_ns) if cleared_ns < math.inf else None
+    return {"fired_ms": fired_ms, "not_counted": not_counted, "cleared_ms": cleared_ms}
 
 
 def _detections(history: History, period: Period, name: str, first_ns: int) -> tuple[list[Alert], list[str]]:
@@ -123,9 +136,10 @@ def _note_metrics(run: Run, history: History, period: Period, name: str, first_n
     detections, why_not = _detections(history, period, name, first_ns)
     why_not.append(f"{name} has not fired" if name else "no alert has fired")
     first_ms = period.ms(detections[0].fired_ns or 0) if detections else why_not[0]
-    for metric, value in ("alert_ms", first_ms), ("alerts_fired", len({alert.name for alert in fired})):
+    count = len({alert.name for alert in fired})
+    for metric, value, evidence in ("alert_ms", first_ms, detections), ("alerts_fired", count, fired):
         key, doubts = for_alert(metric, name), history.doubts(period, now_ns, name, wants_silence=metric != "alert_ms")
-        if doubts and not fired:
+        if doubts and not evidence:
             run.missing.setdefault(key, []).append(NoValue(doubts[0], run.number, period.fault, is_judged=False))
         else:
             run.note(key, value, period.fault)

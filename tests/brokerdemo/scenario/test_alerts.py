@@ -106,6 +106,7 @@ def test_the_table_shows_blind_spots_and_noise():
     ]
 
 
+@pytest.mark.processes  # on a new machine, matplotlib runs fc-list
 def test_each_report_has_the_alerts_as_text(tmp_path):
     declared = scenario()(story)
     result = Result(declared, 42, 1, tmp_path, environment_of(declared), [Run(1, 42, alerts=REPORT)])
@@ -241,6 +242,27 @@ def test_an_alert_is_no_noise_if_the_load_was_stopped(tmp_path, home):  # noqa: 
     result, text = run_scenario(home, tmp_path, *words)
     (killed,) = result["runs"][0]["alerts"]["faults"]
     assert (list(killed["fired_ms"]), killed["writes_ms"], "noise: kill" in text) == (["Down"], None, False)
+
+
+REPLACED = """
+from brokerdemo.scenario import scenario
+
+@scenario(brokers=1, load="20/s", readers=1, like_kafka=False, session_timeout="8s", alerts="rules.yaml")
+async def replaced(cluster):
+    await cluster.readers.kill()
+    await cluster.readers.add()
+    await cluster.alerted("Read")
+"""
+
+
+@needs_prometheus
+@pytest.mark.long
+def test_an_alert_after_a_readers_replacement_has_not_detected_its_loss(tmp_path, home):  # noqa: F811
+    rule = "{alert: Read, expr: 'sum(kafka_consumergroup_current_offset) > 300'}"
+    (tmp_path / "rules.yaml").write_text(f"groups: [{{name: late, rules: [{rule}]}}]")
+    (tmp_path / "replaced.py").write_text(REPLACED)
+    _, text = run_scenario(home, tmp_path, "replaced.py", "--scrape-interval", "1s")
+    assert "not counted: readers: Read became active only after the fault was undone" in text, text
 
 
 STOPPING = """

@@ -80,6 +80,15 @@ class History:
         rules = [rule for group in groups for rule in group["rules"]]
         self._errors |= {rule["query"]: rule["lastError"] for rule in rules if rule.get("lastError")}
         reasons = [(rule, self._why_not_judged(rule, rules)) for rule in rules if rule["type"] == "alerting"]
+        changes = self._note_alerts(reasons, now_ns)
+        # A rule that has reacted to the cluster can do without the series that it lacks, as with `or` and `unless`.
+        reacted = {alert.name for alert in self.alerts} - {it["name"] for it in rules if it["query"] in self._errors}
+        self.not_judged = {rule["name"]: why for rule, why in reasons if why and rule["name"] not in reacted}
+        self._has_judged_rule = any(rule["name"] in reacted or not why for rule, why in reasons)
+        return changes
+
+    def _note_alerts(self, reasons: Sequence[tuple[JSON, str]], now_ns: int) -> list[tuple[str, str]]:
+        """Begin, fire and end alerts, and return those changes. Each rule comes with what it lacks, if anything."""
         changes, earlier, self._active = [], self._active, {}
         were_ignored, self._ignored = self._ignored, set()
         for rule, why, seen in [(it, why, seen) for it, why in reasons for seen in it["alerts"]]:
@@ -98,10 +107,6 @@ class History:
                 changes.append((alert.name, seen["state"]))
         for alert in earlier.values():
             alert.cleared_ns = now_ns
-        # A rule that has reacted to the cluster can do without the series that it lacks, as with `or` and `unless`.
-        reacted = {alert.name for alert in self.alerts} - {it["name"] for it in rules if it["query"] in self._errors}
-        self.not_judged = {rule["name"]: why for rule, why in reasons if why and rule["name"] not in reacted}
-        self._has_judged_rule = any(rule["name"] in reacted or not why for rule, why in reasons)
         still_active = {alert.name for alert in self._active.values()}
         return changes + [(alert.name, "inactive") for alert in earlier.values() if alert.name not in still_active]
 

@@ -25,6 +25,7 @@ class Readers:
         self._group = ""
         self._changes_ns: list[int] = []
         """When a reader was killed, or was added without a kill before it."""
+        self._added_ns: list[int] = []
 
     @property
     def group(self) -> str:
@@ -40,7 +41,8 @@ class Readers:
 
     async def add(self) -> None:
         """Start another reader, without waiting for the rebalance."""
-        self._changes_ns = self._changes_ns or [time.monotonic_ns()]
+        self._added_ns.append(time.monotonic_ns())
+        self._changes_ns = self._changes_ns or self._added_ns[-1:]
         await self._do("add")
 
     async def caught_up(self, *, within: str = LONGEST) -> None:
