@@ -63,10 +63,9 @@ class Channel:
         if self.before_emit is not None:
             self.before_emit()
         fields: dict[str, object] = {"broker": self.broker_id, **event}  # for the controller's events that name none
-        name = fields.pop("event")
-        payload = {"event": name, "t_ns": time.monotonic_ns(), "source": self._source, **fields}
+        payload = {"event": event["event"], "t_ns": time.monotonic_ns(), "source": self._source, **fields}
         self._send(payload)
-        self._log_later(fields | {"event": name})
+        self._log_later(fields)
         for listener in self.listeners:
             listener(payload)
 

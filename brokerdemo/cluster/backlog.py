@@ -2,7 +2,8 @@
 
 Such a failover has two or three events for each partition, and applying them to the model takes as long as the failover
 itself. The supervisor still reads them at once, so that none is lost if its broker dies, but applies them when they
-have stopped coming. No reported time depends on this: a broker stamps its events itself.
+have stopped coming, or before any other event or request. No reported time depends on this: a process stamps its events
+itself, and they keep their order.
 """
 
 from collections import deque
@@ -14,20 +15,22 @@ import trio
 from brokerdemo.observe.model.outages import Outages
 
 MANY_OUTAGES: Final = 100
-QUIET_EACH_S: Final = 0.00005
-"""The events have stopped coming if there is none for this long for each outage, which is more than a plan takes."""
-WAIT_MAX_S: Final = 0.7
-"""It must stay below `outages.LATE_NS`."""
+QUIET_S: Final = 0.03
+QUIET_EACH_S: Final = 0.000015
+"""The events have stopped coming if there is none for `QUIET_S` and this long for each outage. A plan takes less."""
+WAIT_MAX_S: Final = 2.0
 LINES_PER_TURN: Final = 100
-_MAY_WAIT: Final = tuple(b'{"event":"%b' % name for name in (b"assignment_", b"isr_", b"leader_", b"follower_"))
+_OF_PARTITIONS: Final = b"assignment_", b"isr_", b"leader_", b"follower_", b"first_ack"
+_MAY_WAIT: Final = tuple(b'{"event":"%b' % name for name in _OF_PARTITIONS)
 
 
 class Backlog:
-    """Passes the lines of all brokers to their handlers, in the order of their arrival."""
+    """Passes the lines of all brokers and of the prober to their handlers, in the order of their arrival."""
 
     def __init__(self, outages: Outages) -> None:
         self._outages = outages
         self._lines: deque[tuple[Callable[[bytes], None], bytes]] = deque()
+        self._is_catching_up = False
 
     @property
     def is_waiting(self) -> bool:
@@ -35,7 +38,7 @@ class Backlog:
         return bool(self._lines) or self._outages.count > MANY_OUTAGES
 
     def receive(self, start_soon: Callable[..., None], handle: Callable[[bytes], None], line: bytes) -> None:
-        """Call `handle` with a broker's line: now, or after a large failover if it is only about partitions."""
+        """Call `handle` with a line: now, or after a large failover if it is only about partitions."""
         if not (line.startswith(_MAY_WAIT) and self.is_waiting):
             self.catch_up()
             handle(line)
@@ -45,17 +48,23 @@ class Backlog:
         self._lines.append((handle, line))
 
     def catch_up(self, lines_max: float = float("inf")) -> None:
-        """Handle the waiting lines now."""
-        for _ in range(int(min(lines_max, len(self._lines)))):
-            handle, line = self._lines.popleft()
-            handle(line)
+        """Handle the waiting lines now. A call from one of their handlers does nothing."""
+        if self._is_catching_up or not self._lines:
+            return
+        self._is_catching_up = True
+        try:
+            for _ in range(int(min(lines_max, len(self._lines)))):
+                handle, line = self._lines.popleft()
+                handle(line)
+        finally:
+            self._is_catching_up = False
 
     async def _catch_up_when_quiet(self) -> None:
         count = 0
         with trio.move_on_after(WAIT_MAX_S):
             while count < len(self._lines):
                 count = len(self._lines)
-                await trio.sleep(QUIET_EACH_S * self._outages.count)
+                await trio.sleep(QUIET_S + QUIET_EACH_S * self._outages.count)
         while self._lines:
             self.catch_up(LINES_PER_TURN)
             await trio.lowlevel.checkpoint()

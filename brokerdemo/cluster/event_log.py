@@ -140,6 +140,7 @@ class EventLog:
 
         Pass the event's JSON as `line` if it has arrived in that form, so that it need not be encoded again.
         """
+        self.backlog.catch_up()
         seq = self.last_seq + 1
         kept = cast("Event", {"seq": seq, **event})
         update = self.model.apply(kept)

@@ -13,6 +13,7 @@ from typing import Final, NamedTuple, cast
 
 import trio
 
+from brokerdemo.cluster.backlog import WAIT_MAX_S
 from brokerdemo.cluster.lost_acks import LostAcks
 from brokerdemo.cluster.processes.broker_processes import LocalBrokers
 from brokerdemo.cluster.processes.child import Child
@@ -271,7 +272,7 @@ class Sampler:
         """Record samples after each change that follows a fault, until the cluster stops."""
         while not self._brokers.stopping:
             await self._changed.wait()
-            with trio.move_on_after(QUIET_WITHIN_S):
+            with trio.move_on_after(WAIT_MAX_S if self._log.backlog.is_waiting else QUIET_WITHIN_S):
                 while await self._changes_within(FIRST_PAUSE_S) or self._log.backlog.is_waiting:
                     pass
             changed_s, pause_s = trio.current_time(), FIRST_PAUSE_S

@@ -167,14 +167,18 @@ class ReplicaManager:
             replica = self._open(topic, topic_id, number)
             if replica is None:
                 return
-        partition, awaited = replica.partition, replica.partition.maximal_isr
+        partition = replica.partition
+        awaited, is_reassigned = partition.maximal_isr, assignment != partition.assignment
+        has_lost_follower = False
         if partition.apply_state(state, version, assignment, self.broker_epoch, monotonic_ms()):
             self._apply_role(replica)
         elif partition.role is Role.LEADER and not set(awaited).issubset(partition.maximal_isr):
             self._report_smaller_isr(replica)
+            has_lost_follower = True
         self._report_versions(replica)
-        # A follower may have fetched before this broker knew about the replica.
-        self._mark(replica)
+        # A follower may have fetched before this broker knew about the replica. That one has left is no news to others.
+        if is_reassigned or state.handover is not None or not has_lost_follower:
+            self._mark(replica)
         self._handovers.note(replica)
         self.checker.notice(replica)
         self._acknowledge_and_notify(replica)

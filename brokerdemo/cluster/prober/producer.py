@@ -98,6 +98,8 @@ class Waits:
 
 FAILOVER_NS = 100 * NS_PER_MS
 """How long the prober keeps its usual write rate after a broker's crash, unless its writes are acknowledged sooner."""
+FAILOVER_EACH_NS = 200_000
+"""It keeps that rate at least this long for each replica of the broker, because its own partitions fail over first."""
 HELD_METADATA_NS = 20 * NS_PER_MS
 """How long the prober waits for metadata after a crash before it asks another broker.
 
@@ -112,6 +114,8 @@ class Crash(NamedTuple):
 
     broker: int
     partitions: list[int]
+    replicas: int = 0
+    """The number of its replicas in all topics."""
 
 
 class ScheduledProducer(Producer):
@@ -133,6 +137,7 @@ class ScheduledProducer(Producer):
         """For each fault that is being measured, the time at which the higher write rate ends."""
         self._crashed_ns: dict[int, int] = {}
         """When each broker crashed, while the higher write rate is deferred for their failover."""
+        self._usual_until_ns = 0  # the expected end of that failover in the whole cluster
         self._asked_ns = 0  # for metadata, during that failover
         self._wall_clock_ns = wall_clock_ns
         self._turn = 0
@@ -161,9 +166,11 @@ class ScheduledProducer(Producer):
         self._watched[fault] = now_ns + WATCHED_NS_MAX
         if crash is None:
             self._crashed_ns.clear()
+            self._usual_until_ns = 0
             self.write_everywhere(since_ns)
             return
         self._crashed_ns[crash.broker] = since_ns
+        self._usual_until_ns = since_ns + FAILOVER_EACH_NS * crash.replicas
         for partition in crash.partitions:
             if partition < len(self.histories):
                 self._write(partition, since_ns)
@@ -254,7 +261,7 @@ class ScheduledProducer(Producer):
         for broker, crashed_ns in list(self._crashed_ns.items()):
             if self.written(crashed_ns) or now_ns > crashed_ns + FAILOVER_NS:
                 del self._crashed_ns[broker]
-        may_speed_up = not self._crashed_ns and self.deliveries is None
+        may_speed_up = not self._crashed_ns and now_ns >= self._usual_until_ns and self.deliveries is None
         watching = may_speed_up and any(until_ns > now_ns for until_ns in self._watched.values())
         self._schedule.change_rate(max(self._usual_per_s, WATCHING_PER_S) if watching else self._usual_per_s, now_ns)
         waiting_max = BACKLOG_MAX // len(self.histories)  # so that one offline partition does not stop the others

@@ -9,6 +9,7 @@ import signal
 import socket
 from collections.abc import Mapping
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -95,12 +96,8 @@ class ProberProcess(Process):
         crash = None
         if killed_broker is not None:
             states = self._brokers.log.model.state.partitions.items()
-            held = [
-                key.partition
-                for key, partition in states
-                if key.topic == self.topic and killed_broker in partition.replicas
-            ]
-            crash = Crash(killed_broker, held)
+            held = [key for key, partition in states if killed_broker in partition.replicas]
+            crash = Crash(killed_broker, [key.partition for key in held if key.topic == self.topic], len(held))
         self._ask({"do": "watch", "fault": fault, "since_ns": since_ns, "crash": crash})
 
     def learn_address(self, broker: LocalBroker) -> None:
@@ -175,7 +172,7 @@ class ProberProcess(Process):
     # --- monitoring the process
 
     async def _run(self, child: Child, stream: trio.SocketStream, nursery: Background) -> None:
-        await read_lines(stream, self._handle_line)
+        await read_lines(stream, partial(self._brokers.log.backlog.receive, nursery.start_soon, self._handle_line))
         await child.wait_ended()
         self._answered.unpark_all()
         exited = child.exit_event("prober")
