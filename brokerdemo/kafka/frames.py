@@ -126,6 +126,9 @@ def framed(header: bytes, chunks: list[Chunk], slices: list[int]) -> list[Chunk]
     is empty: all but the last are sent with MSG_MORE, and the kernel would hold one back for 200 ms if nothing
     followed.
     """
+    if not slices:
+        body = b"".join(chunks)  # type: ignore[arg-type]
+        return [SIZE.pack(len(header) + len(body)) + header + body]
     size = SIZE.pack(len(header) + sum(map(len, chunks)))
     parts: list[Any] = [size, header, *chunks]
     frame: list[Chunk] = []

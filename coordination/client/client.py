@@ -252,6 +252,10 @@ class Client:
         """Return the seconds that the latest reply took. A blocked event loop does not add to them."""
         return self._session.round_trip_s
 
+    def has_delivered(self, zxid: int) -> bool:
+        """Return True if the latest reply has this zxid, and the watches have been told of all changes up to it."""
+        return self._session.has_delivered(zxid)
+
     def alive_until(self) -> float:
         """Return the time before which the server cannot expire the session, on the `time.monotonic()` clock.
 

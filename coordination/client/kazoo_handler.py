@@ -121,6 +121,7 @@ class KazooHandler:
         self.last_heard_s = time.monotonic()
         self.confirmed_s = self.last_heard_s  # when the latest request that has been answered was sent
         self.round_trip_s = 0.0  # how long its reply took
+        self.reply_zxid = 0  # that of the latest reply; the watch events before it have been posted
         self.crash: Exception | None = None
         self.last_failure = ""  # why the last connection attempt failed
         self.has_requests: Callable[[], bool] = lambda: False  # replaced by `KazooConnection`
@@ -363,6 +364,10 @@ class CallbackQueue:
             except trio.RunFinishedError:
                 self._waiting.clear()
 
+    @property
+    def is_empty(self) -> bool:
+        return not self._waiting
+
     def _deliver(self) -> None:
         # Clear the flag first. A function posted before this line is counted below, and one posted after it schedules
         # another wake-up.
@@ -482,6 +487,7 @@ class KazooConnection(ConnectionHandler):
         self._kazoo_handler.has_read_ping = header.xid == PING_XID
         if header.xid != WATCH_XID:
             self._kazoo_handler.is_ensemble |= header.zxid >> 32 > 0
+            self._kazoo_handler.reply_zxid = header.zxid
             self._kazoo_handler.note_answer()
         return header, buffer, offset
 

@@ -174,6 +174,10 @@ class KazooSession:
     def round_trip_s(self) -> float:
         return self._handler.round_trip_s
 
+    def has_delivered(self, zxid: int) -> bool:
+        """Return True if the latest reply has this zxid, and the watches have been told of all events before it."""
+        return self._handler.reply_zxid == zxid and self._callbacks.is_empty
+
     @property
     def alive_until_s(self) -> float:
         """The `time.monotonic()` before which the server cannot expire the session. It is past once that has ended."""

@@ -30,7 +30,7 @@ from coordination.server.four_letter_words import FourLetterWords
 from coordination.server.group_commit import CommitDelay, LogWriter
 from coordination.server.server_log import ServerLog
 from coordination.server.snapshots_and_recovery import Snapshotter
-from coordination.storage.commit_count import commit_count
+from coordination.storage.last_commit import last_commit
 from coordination.wire.server_connection import FourLetterWord
 
 QUEUED_BYTES_MAX = 64 << 20
@@ -73,7 +73,7 @@ class Standalone:
         self._pipeline = pipeline
         self._log_writer = log_writer
         self._committed_zxid = 0
-        commit_count.increment()  # the stored data may differ from what the previous server had applied
+        last_commit.count_start()
 
     def receive(self, ready: ReadySockets) -> None:
         """Do nothing: a standalone server has no peers to read from."""
@@ -82,7 +82,7 @@ class Standalone:
         durable_zxid = self._log_writer.append(txns, self._pipeline.last_proposed_zxid)
         if durable_zxid > self._committed_zxid:
             self._committed_zxid = durable_zxid
-            commit_count.increment()
+            last_commit.store(durable_zxid)
             self._pipeline.committed(durable_zxid)
 
     def tick(self) -> None:

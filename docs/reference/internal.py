@@ -13,6 +13,7 @@ INTERNAL_EVENTS = set(
 INTERNAL = {
     # --- Python
     "Acl": "host is_allowed is_prefixed name operation principal resource_type",  # see its docstring
+    "Client": "has_delivered",
     "Cluster": "awaited emit last_check place unique_topics watches",
     "ClusterError": "from_json to_json",
     "Checked": "raw",

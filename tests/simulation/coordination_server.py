@@ -3,7 +3,7 @@
 import random
 from dataclasses import replace
 
-from coordination.storage.commit_count import commit_count
+from coordination.storage.last_commit import last_commit
 
 from .ensemble.invariants import ServerInvariants
 from .ensemble.parameters import ServiceParameters
@@ -22,7 +22,7 @@ def start(seed: int) -> Service:
     drawn = ServiceParameters.draw(rng, voters=3 if rng.random() < ENSEMBLE_SHARE else 1)
     settings = drawn.settings | {"digest.enabled": "false", "snapCount": 200, "txnLogSizeLimitInKb": 16}
     if seed % 4:  # the others stand for an external server, which shares no memory with the brokers
-        commit_count.share()
+        last_commit.share()
     service = Service(
         replace(drawn, observers=0, purge_interval_s=5, send_buffer_bytes=1 << 20, settings=settings, limits={})
     )

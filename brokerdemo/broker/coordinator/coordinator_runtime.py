@@ -12,7 +12,7 @@ Kafka counterpart: CoordinatorRuntime.
 
 import traceback
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from functools import partial
 
 import trio
@@ -335,6 +335,19 @@ class CoordinatorRuntime[State: StoredState](ABC):
         if where is not None:
             await self._metadata.until(lambda: self._find(where.partition) is not None, READY_WAIT_S)
         return self.now(name)
+
+    def after_ready(self, names: Sequence[str], answer: Callable[[], None]) -> Awaitable[None] | None:
+        """Call `answer` once `ready` has returned for each name: at once, or in the awaitable that this returns."""
+
+        async def answer_later() -> None:
+            for name in names:
+                await self.ready(name)
+            answer()
+
+        if any(isinstance(self.now(name), ErrorCode) for name in names):
+            return answer_later()
+        answer()
+        return None
 
     def when_ready(self, name: str, serve: Callable[[State], None], reject: Callable[[ErrorCode], None]) -> None:
         """Call `serve` with the shard of a group or transactional id, or `reject` with an error code.

@@ -33,7 +33,7 @@ from brokerdemo.common.listeners import Address
 from brokerdemo.common.topic_partition import PartitionKey
 from brokerdemo.kafka.api.metadata import LeaderIdAndEpoch, NodeEndpoint
 from brokerdemo.kafka.client.connection import PLAIN_PORT
-from coordination.storage.commit_count import commit_count
+from coordination.storage.last_commit import last_commit
 
 DELETED_KEPT = 1000
 # How long Metadata responses still list a broker that left.
@@ -378,18 +378,23 @@ class CurrentTopics:
         self.session: coordination.Client | None = None
         self._next = _Lookup()
         self._one_at_a_time = trio.Lock()
-        self._synced_count = 0
+        self._synced_starts = 0
 
     @property
     def is_synced(self) -> bool:
         """True if the watches are known to have reported every committed change, so that a `sync` is not needed."""
-        return self.session is not None and 0 < self._synced_count == commit_count.read()
+        zxid, starts = last_commit.read()
+        return self.session is not None and 0 < self._synced_starts == starts and self.session.has_delivered(zxid)
+
+    def are_current(self, names: Collection[str]) -> bool:
+        """Return True if `learn` has nothing to wait for."""
+        return not names or (self.is_synced and all(map(self._metadata.is_caught_up, names)))
 
     async def sync(self, zk: coordination.Client) -> None:
         """Wait until the watches have reported every change that was committed before this call."""
-        count = commit_count.read()
+        starts = last_commit.read().starts
         await zk.sync(znodes.TOPICS)
-        self._synced_count = count
+        self._synced_starts = starts
 
     async def learn(self, names: Collection[str]) -> bool:
         """Wait until the cache entries for these topics are at least as recent as this call.
@@ -397,7 +402,7 @@ class CurrentTopics:
         Return False if the coordination service does not respond, if the cache is still behind, or if a topic exists
         but cannot be read.
         """
-        if not names or (self.is_synced and all(map(self._metadata.is_caught_up, names))):
+        if self.are_current(names):
             return True
         lookup = self._next
         lookup.names.update(names)

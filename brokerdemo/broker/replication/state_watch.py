@@ -26,7 +26,7 @@ type Apply = Callable[[str, int, tuple[bytes, coordination.Stat] | None], None]
 # Up to this many changes are read together, because a second request would take longer than they do.
 FEW_CHANGES = 100
 # A postponed change waits this long for each such change, which is about what a failover needs for the others.
-POSTPONE_EACH_S, POSTPONE_MAX_S = 0.0003, 1.0
+POSTPONE_EACH_S, POSTPONE_MAX_S = 0.0003, 0.8
 
 
 class Urgency(enum.IntEnum):

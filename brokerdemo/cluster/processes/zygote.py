@@ -32,7 +32,7 @@ from brokerdemo.common.errors import ClusterError
 from brokerdemo.common.suggestions import SELECTION, Selection
 from coordination.faults import disk
 from coordination.faults.sockets import network
-from coordination.storage.commit_count import commit_count
+from coordination.storage.last_commit import last_commit
 lazy from brokerdemo.broker import main as broker_main
 lazy from brokerdemo.broker.identity import login_with
 lazy from brokerdemo.broker.security import overlay
@@ -121,7 +121,7 @@ def run(from_launcher: int, to_launcher: int, loaded: dict[str, int]) -> int:
     sys.stdout = sys.stderr = io.TextIOWrapper(
         _LogFile(2, "w", closefd=False), errors="backslashreplace", line_buffering=True
     )
-    commit_count.share()
+    last_commit.share()
     return _Zygote(launcher, asked, loaded).run()
 
 

@@ -5,6 +5,7 @@ from unittest.mock import Mock
 import trio
 
 from brokerdemo.cluster.backlog import MANY_OUTAGES, WAIT_MAX_S, Backlog
+from brokerdemo.cluster.event_log import EventLog
 
 OF_PARTITION, OF_BROKER = b'{"event":"leader_started"}', b'{"event":"broker_stopping"}'
 
@@ -21,6 +22,16 @@ async def test_no_other_event_waits_or_overtakes(nursery: trio.Nursery) -> None:
     assert handled == []
     backlog.receive(nursery.start_soon, handled.append, OF_BROKER)
     assert handled == [OF_PARTITION, OF_BROKER]
+
+
+async def test_an_event_of_the_supervisor_follows_those_that_wait(nursery: trio.Nursery) -> None:
+    log = EventLog()
+    log.backlog = Backlog(Mock(count=1000))
+    for name in "first", "second":
+        log.backlog.receive(nursery.start_soon, lambda _, name=name: log.emit({"event": name}), OF_PARTITION)
+    assert log.kept(0) == []
+    log.emit({"event": "third"})
+    assert [event["event"] for event in log.kept(0)] == ["first", "second", "third"]
 
 
 async def test_events_wait_until_they_stop_coming_but_not_for_ever(nursery: trio.Nursery, autojump_clock) -> None:

@@ -126,6 +126,19 @@ async def test_a_watch_event_reaches_its_task_quickly(
     assert min(spent_ms) < 20
 
 
+async def test_a_zxid_is_delivered_only_with_a_reply_that_follows_its_events(
+    zk: coordination.Client, other: coordination.Client, root: str
+) -> None:
+    async with zk.watch_data(root) as changes:
+        await anext(changes)
+        zxid = (await other.set(root, b"new")).mzxid
+        await anext(changes)
+        assert zk.has_delivered(zk._session.kazoo.last_zxid)
+        assert zk._session.kazoo.last_zxid >= zxid
+        zk._session._callbacks.post(lambda: None)  # as an event that has yet to reach its watch
+        assert not zk.has_delivered(zk._session.kazoo.last_zxid)
+
+
 async def test_streams_report_changes_missed_during_a_restart(own: Any) -> None:
     hosts = own.connect
     with trio.fail_after(30):

@@ -3,7 +3,7 @@
 A change writes the /config znodes, as `brokerdemo config set` does. Kafka counterparts: ConfigHelper, ZkAdminManager.
 """
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -88,22 +88,46 @@ UNSUPPORTED_RESOURCES: dict[int, str] = {
 
 
 @handles(DESCRIBE_CONFIGS)
-async def describe_configs(apis: KafkaApis, request: Request[DescribeConfigsRequest], pending: PendingResponse) -> None:
+def describe_configs(
+    apis: KafkaApis, request: Request[DescribeConfigsRequest], pending: PendingResponse
+) -> Awaitable[None] | None:
     """Describe the current settings. Catch up with the znodes first, since another broker may have changed them."""
-    results = []
+    body, results = request.body, []
+    for asked in body.resources:
+        if (scope := _current_scope(apis, asked)) is None:
+            return _describe_later(apis, body, pending)
+        results.append(_result(asked, _cached_configs(apis, body, asked, scope)))
+    pending.answer(DescribeConfigsResponse(results=results))
+    return None
+
+
+def _current_scope(apis: KafkaApis, asked: DescribeConfigsResource) -> str | None:
+    """Return the scope of a valid resource whose settings are known to be current, or else None."""
+    try:
+        scope, znode = _known_scope(apis, asked.resource_type, asked.resource_name)
+    except KafkaError:
+        return None
+    is_current = apis.groups.topics.is_synced and all(map(apis.live.is_caught_up, (znodes.CONFIG_CLUSTER, znode)))
+    return scope if is_current else None
+
+
+async def _describe_later(apis: KafkaApis, body: DescribeConfigsRequest, pending: PendingResponse) -> None:
+    results = [_result(asked, []) for asked in body.resources]
     is_synced = await _sync(apis)
-    for asked in request.body.resources:
-        result = DescribeConfigsResult(
-            error_message="", resource_type=asked.resource_type, resource_name=asked.resource_name, configs=[]
-        )
-        results.append(result)
+    for asked, result in zip(body.resources, results, strict=True):
         with errors_in(result):
             scope, znode = await scope_of(apis, asked.resource_type, asked.resource_name)
             for source_scope, source in {CLUSTER: znodes.CONFIG_CLUSTER, scope: znode}.items():
                 if not (is_synced and apis.live.is_caught_up(source)):
                     await _refresh(apis, source_scope, source)
-            result.configs = _cached_configs(apis, request.body, asked, scope)
+            result.configs = _cached_configs(apis, body, asked, scope)
     pending.answer(DescribeConfigsResponse(results=results))
+
+
+def _result(asked: DescribeConfigsResource, configs: list[DescribeConfigsResourceResult]) -> DescribeConfigsResult:
+    return DescribeConfigsResult(
+        error_message="", resource_type=asked.resource_type, resource_name=asked.resource_name, configs=configs
+    )
 
 
 async def scope_of(apis: KafkaApis, resource_type: int, name: str) -> tuple[str, str]:
@@ -113,7 +137,14 @@ async def scope_of(apis: KafkaApis, resource_type: int, name: str) -> tuple[str,
             znodes.check_topic_name(name)
         except ValueError as error:
             raise KafkaError(ErrorCode.INVALID_TOPIC_EXCEPTION, str(error)) from None
-        if not await topic_exists(apis, name):
+        await topic_exists(apis, name)
+    return _known_scope(apis, resource_type, name)
+
+
+def _known_scope(apis: KafkaApis, resource_type: int, name: str) -> tuple[str, str]:
+    """Do what `scope_of` does, but take a topic that the cache lacks for unknown."""
+    if resource_type == ConfigResource.TOPIC:
+        if name not in apis.metadata.topics:
             raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"The topic '{name}' does not exist.")
         return TOPIC, znodes.topic_config_path(name)
     if resource_type == ConfigResource.GROUP:  # as in Kafka, the group need not exist yet
@@ -169,7 +200,8 @@ async def _sync(apis: KafkaApis) -> bool:
 
 
 async def _refresh(apis: KafkaApis, scope: str, znode: str) -> None:
-    if apis.session is not None:
+    is_current = apis.groups.topics.is_synced and apis.live.is_caught_up(znode)
+    if apis.session is not None and not is_current:
         with suppress(*OUTCOME_UNKNOWN):
             config, _ = await read_config(apis.session, znode)
             await settings_applied(apis, scope, znode, config.config)

@@ -227,7 +227,9 @@ def _may_have_read_deleted_topic(apis: KafkaApis, body: AnyCommit, name: str) ->
 
 
 @handles(OFFSET_FETCH)
-async def offset_fetch(apis: KafkaApis, request: Request[OffsetFetchRequest], pending: PendingResponse) -> None:
+def offset_fetch(
+    apis: KafkaApis, request: Request[OffsetFetchRequest], pending: PendingResponse
+) -> Awaitable[None] | None:
     """Respond with the committed offsets, or -1 for a partition that has none.
 
     With `require_stable`, a partition whose offset is part of an open transaction gets UNSTABLE_OFFSET_COMMIT, and the
@@ -236,6 +238,23 @@ async def offset_fetch(apis: KafkaApis, request: Request[OffsetFetchRequest], pe
     A group's error is repeated in each partition, because aiokafka takes a response without partitions for "nothing is
     committed", and resets its position. With `--like-kafka`, the errors that Kafka has too come without partitions.
     """
+    results = []
+    for group in request.body.all_groups:
+        shard = apis.groups.now(group.group_id)
+        if isinstance(shard, ErrorCode) or _must_wait(apis, shard, group):
+            return _fetch_later(apis, request, pending)
+        results.append(_fetch(apis, group, shard, request))
+    pending.answer(OffsetFetchResponse.of(results))
+    return None
+
+
+def _must_wait(apis: KafkaApis, shard: GroupMetadataManager, group: OffsetFetchRequestGroup) -> bool:
+    names = {topic for topic, _ in _requested_offsets(shard, group)}
+    return not (apis.metadata.takes_shortcuts and apis.groups.topics.are_current(names))
+
+
+async def _fetch_later(apis: KafkaApis, request: Request[OffsetFetchRequest], pending: PendingResponse) -> None:
+    """Respond once the groups' shards are loaded, and the topics of their offsets are confirmed."""
     groups: list[OffsetFetchRequestGroup] = request.body.all_groups
     names: set[str] = set()
     timed_out: set[str] = set()

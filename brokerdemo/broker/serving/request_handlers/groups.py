@@ -1,5 +1,6 @@
 """Handlers for the admin requests that list, describe and delete consumer groups."""
 
+from collections.abc import Awaitable
 from functools import partial
 from typing import Any
 
@@ -58,29 +59,41 @@ def list_groups(apis: KafkaApis, request: Request[ListGroupsRequest], pending: P
 
 
 @handles(DESCRIBE_GROUPS)
-async def describe_groups(apis: KafkaApis, request: Request[DescribeGroupsRequest], pending: PendingResponse) -> None:
+def describe_groups(
+    apis: KafkaApis, request: Request[DescribeGroupsRequest], pending: PendingResponse
+) -> Awaitable[None] | None:
     """Describe the state and members of classic groups. As in Kafka, any other group is described as dead."""
-    groups = [await _describe(apis, request, name, DescribedGroup(group_id=name)) for name in request.body.groups]
-    pending.answer(DescribeGroupsResponse(groups=groups))
+    names = request.body.groups
+
+    def answer() -> None:
+        groups = [_describe(apis, request, name, DescribedGroup(group_id=name)) for name in names]
+        pending.answer(DescribeGroupsResponse(groups=groups))
+
+    return apis.groups.after_ready(names, answer)
 
 
 @handles(CONSUMER_GROUP_DESCRIBE)
-async def consumer_group_describe(
+def consumer_group_describe(
     apis: KafkaApis, request: Request[ConsumerGroupDescribeRequest], pending: PendingResponse
-) -> None:
+) -> Awaitable[None] | None:
     """Describe the epochs and members of groups that use the consumer protocol (KIP-848)."""
     names = request.body.group_ids
+
+    def answer() -> None:
+        groups = [_describe(apis, request, name, DescribedConsumerGroup(group_id=name)) for name in names]
+        pending.answer(ConsumerGroupDescribeResponse(groups=groups))
+
     if group_policy(apis.live.present).has_consumer_protocol:
-        groups = [await _describe(apis, request, name, DescribedConsumerGroup(group_id=name)) for name in names]
-    else:
-        groups = [DescribedConsumerGroup(group_id=name, error_code=ErrorCode.UNSUPPORTED_VERSION) for name in names]
+        return apis.groups.after_ready(names, answer)
+    groups = [DescribedConsumerGroup(group_id=name, error_code=ErrorCode.UNSUPPORTED_VERSION) for name in names]
     pending.answer(ConsumerGroupDescribeResponse(groups=groups))
+    return None
 
 
-async def _describe(apis: KafkaApis, request: Request, name: str, described: Any) -> Any:
+def _describe(apis: KafkaApis, request: Request, name: str, described: Any) -> Any:
     """Describe a group. If none of the request's protocol has this name, return the placeholder `described`."""
     protocol = ClassicGroup if request.api is DESCRIBE_GROUPS else MixedGroup
-    shard = await apis.groups.ready(name) if name or protocol is ClassicGroup else ErrorCode.INVALID_GROUP_ID
+    shard = apis.groups.now(name) if name or protocol is ClassicGroup else ErrorCode.INVALID_GROUP_ID
     if isinstance(shard, ErrorCode):
         described.error_code, described.group_state = shard, ""
     elif isinstance(group := shard.groups.get(name), protocol):

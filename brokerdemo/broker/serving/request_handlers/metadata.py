@@ -188,12 +188,24 @@ def _partition(live: Container[int], number: int, partition: PartitionMetadata) 
 
 
 @handles(DESCRIBE_TOPIC_PARTITIONS)
-async def describe_topic_partitions(
+def describe_topic_partitions(
+    apis: KafkaApis, request: Request[DescribeTopicPartitionsRequest], pending: PendingResponse
+) -> Awaitable[None] | None:
+    """Respond with one page of partitions, in the order of their topics' names, and the cursor of the next page."""
+
+    async def answer_later() -> None:
+        if not await apis.disconnect_if_fenced(pending):
+            _answer_with_page(apis, request, pending)
+
+    if not apis.knows_cluster():
+        return answer_later()
+    _answer_with_page(apis, request, pending)
+    return None
+
+
+def _answer_with_page(
     apis: KafkaApis, request: Request[DescribeTopicPartitionsRequest], pending: PendingResponse
 ) -> None:
-    """Respond with one page of partitions, in the order of their topics' names, and the cursor of the next page."""
-    if not apis.knows_cluster() and await apis.disconnect_if_fenced(pending):
-        return
     body = request.body
     asked = {topic.name for topic in body.topics}
     cursor = body.cursor or Cursor(topic_name="", partition_index=0)

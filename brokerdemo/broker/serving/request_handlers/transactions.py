@@ -299,15 +299,20 @@ def _append_marker(
 
 
 @handles(DESCRIBE_TRANSACTIONS)
-async def describe_transactions(
+def describe_transactions(
     apis: KafkaApis, request: Request[DescribeTransactionsRequest], pending: PendingResponse
-) -> None:
+) -> Awaitable[None] | None:
     """Describe the state, producer and partitions of each transactional id."""
+    names = request.body.transactional_ids
+    return apis.transactions.after_ready(names, partial(_answer_with_states, apis, names, pending))
+
+
+def _answer_with_states(apis: KafkaApis, names: list[str], pending: PendingResponse) -> None:
     states = []
-    for name in request.body.transactional_ids:
+    for name in names:
         described = TransactionState(transactional_id=name)
         states.append(described)
-        shard = await apis.transactions.ready(name)
+        shard = apis.transactions.now(name)
         if isinstance(shard, ErrorCode):
             described.error_code = shard
         elif name not in shard.transactions or (stored := shard.transactions[name].stored) is None:

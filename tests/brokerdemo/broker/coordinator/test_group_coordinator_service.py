@@ -495,6 +495,7 @@ def commit_during_lookup(leader: Replicated, shard: GroupMetadataManager, monkey
     leader.commit(shard, 5, producer=PRODUCER)
     leader.replicate()
     monkeypatch.setattr(leader.groups.topics, "learn", learn)
+    monkeypatch.setattr(leader.groups.topics, "are_current", lambda _names: False)
 
 
 async def test_offset_fetch_omits_no_offset_whose_topic_was_not_looked_up(leader: Replicated, monkeypatch) -> None:

@@ -8,6 +8,7 @@ import trio
 
 from brokerdemo.broker.metadata.metadata_cache import CurrentTopics, MetadataCache, topic_id_bytes
 from brokerdemo.broker.znodes import Topic
+from coordination.storage.last_commit import last_commit
 from tests.tables import case, cases
 
 
@@ -18,7 +19,10 @@ class SlowSession:
 
     def __init__(self, round_trip_s: float) -> None:
         self._round_trip_s = round_trip_s
-        self.version = 0
+        self.version = self.reply_zxid = 0
+
+    def has_delivered(self, zxid: int) -> bool:
+        return zxid == self.reply_zxid
 
     async def sync(self, _path: str) -> None:
         await trio.sleep(self._round_trip_s)
@@ -69,3 +73,19 @@ async def test_only_a_watch_without_news_replaces_the_read(autojump_clock, is_ca
     topics = topics_behind(0.001, {"orders": "an earlier topic"})
     topics._metadata.topics["orders"].watch = SimpleNamespace(is_caught_up=is_caught_up)
     assert await topics.learn(["orders"]) == is_caught_up
+
+
+async def test_a_reply_with_the_last_zxid_replaces_the_sync_until_the_server_restarts(monkeypatch):
+    monkeypatch.setattr(last_commit, "_words", None)
+    topics = topics_behind(0, {})
+    await topics.sync(topics.session)
+    assert not topics.is_synced, "no server shares its commits"
+    last_commit.share()
+    last_commit.count_start()
+    await topics.sync(topics.session)
+    last_commit.store(7)
+    assert not topics.is_synced
+    topics.session.reply_zxid = 7
+    assert topics.is_synced
+    last_commit.count_start()
+    assert not topics.is_synced, "the new server may have given this zxid to another txn"

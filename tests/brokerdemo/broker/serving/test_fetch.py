@@ -86,6 +86,16 @@ async def test_an_unchanged_partition_is_in_only_one_response(apis: Any) -> None
     assert follower.news({}) == {}
 
 
+async def test_the_loss_of_one_follower_is_no_news_to_another(apis: Any) -> None:
+    follower, three = Follower(apis), ReplicaAssignment((1, 2, 3))
+    apis.replica_manager.become_leader_or_follower("t", TOPIC_ID, 0, three, state(isr=(1, 2, 3)), 1)
+    follower.news({0: 0})
+    apis.replica_manager.become_leader_or_follower("t", TOPIC_ID, 0, three, state(isr=(1, 2)), 2)
+    assert follower.news({}) == {}
+    append(apis, 0)
+    assert follower.news({}) == {0: (0, True)}
+
+
 async def test_a_waiting_follower_is_answered_with_what_was_appended(apis: Any) -> None:
     follower = Follower(apis)
     follower.news({0: 0, 1: 0})

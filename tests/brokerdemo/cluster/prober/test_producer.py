@@ -261,6 +261,20 @@ def test_after_a_crash_the_rate_rises_only_once_the_failover_should_be_over(is_a
     assert script.producer.waiting[0] >= 4
 
 
+def test_the_rate_rises_later_after_the_crash_of_a_broker_with_many_replicas() -> None:
+    script = Script()
+    script.producer.metadata(leaders((1, 0)))
+    script.answer(script.sent(), answer(offset=0))
+    script.producer.watch("f1", script.now_ns, script.now_ns, Crash(1, [0], replicas=200))
+    script.answer(script.sent(), answer(offset=1))
+    waiting = []
+    for _ in range(4):
+        script.take()
+        waiting += script.producer.waiting
+        script.now_ns += 20 * MS
+    assert waiting == [0, 0, 0, 5]
+
+
 def after_a_crash_of_broker_1() -> tuple[Script, Send]:
     """Return a producer whose write to partition 0 has just lost its connection. Partition 1 is not affected."""
     script = Script(partitions=2)
