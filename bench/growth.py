@@ -88,6 +88,7 @@ class Row(NamedTuple):
         return f"{self.step:<40}{self.dimension:<11}{''.join(cells)}"
 
 
+HEADING = f"{'time, ms':>69}{'CPU time, ms':>25}\n{'step':<40}{'tenfold':<11}{'    usual    large  ratio' * 2}"
 Step = tuple[str, Callable[[], object]]
 """A name and an action. An action without a name prepares the next steps, and is not timed."""
 
@@ -265,8 +266,7 @@ def main(argv: list[str] | None = None) -> int:
     measured = cache(partial(measure, rounds=options.rounds, only=options.only))
     rows = [row for dimension in dimensions for row in compare(dimension, usual, measured)]
     print(f"load average {load_average():.2f}, {os.cpu_count()} cores, {usual}")
-    print(f"{'':<51}{'time, ms':>18}{'CPU time, ms':>25}")
-    print(f"{'step':<40}{'tenfold':<11}{'    usual    large  ratio' * 2}")
+    print(HEADING)
     print(*sorted(rows, key=lambda row: -row.ratio), sep="\n")
     return 0
 

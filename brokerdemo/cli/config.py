@@ -153,7 +153,8 @@ def _show_access(as_json: bool) -> None:
 
 def _change_access(action: str, path: str, within: str, as_json: bool) -> None:
     within_ms = opt.duration_ms(within, "--within")
-    given = access_file.salted(*access_file.parse(access_file.read(path)))
+    passwords, acls = access_file.parse(access_file.read(path))
+    given = access_file.salted(passwords if action == "add" else dict.fromkeys(passwords, ""), acls)
     opt.client().call(verbs.access_change(action=action, access=access_file.as_argument(given), within_ms=within_ms))
     if as_json:
         _show_access(as_json)

@@ -2,6 +2,7 @@
 
 from base64 import b64decode, b64encode
 from dataclasses import dataclass
+from functools import lru_cache
 from itertools import starmap
 from typing import Any
 
@@ -13,6 +14,8 @@ from brokerdemo.kafka.resources import ResourceType
 
 ACCESS_BYTES_MAX = 1_000_000
 """The limit of the encoded users and ACLs. An ACL takes 45 bytes and its two names, and a user about 500 bytes."""
+ACLS_CACHED = ACCESS_BYTES_MAX // 40
+"""Each change makes every broker decode all ACLs again, so the cache has room for all."""
 
 
 class UnusableAccessError(Exception):
@@ -85,6 +88,7 @@ def _decode_credentials(user: dict[str, list[Any]]) -> frozendict[str, ScramCred
     )
 
 
+@lru_cache(ACLS_CACHED, typed=True)
 def _decode_acl(principal: str, operation: str, kind: str, name: str, prefixed: bool, allowed: bool, host: str) -> Acl:
     if list(map(type, (principal, name, host, prefixed, allowed))) != [str, str, str, bool, bool]:
         raise TypeError

@@ -227,12 +227,13 @@ class Readers:
         on_partition = defaultdict[str, set[Reader]](set)
         for reader in (reader for readers in watch.readers.values() for reader in readers if reader.groups):
             on_partition[reader.partition].add(reader)
+        indistinct = {reader for readers in on_partition.values() for reader in _indistinct(readers)}
         for group, readers in sorted(watch.readers.items()):
             own = [reader for reader in readers if group in reader.groups]
             stalls = [(r, stall) for r in readers for stall in watch.stalls_of(r, until_ns) if group in stall.groups]
             lags = {reader.partition: reader.usual.lag for reader in own}
             reading = readings[group] = _reading(watch.member, stalls, sum(lags.values()))
-            shared = [reader for reader in own if _has_rivals(reader, on_partition[reader.partition])]
+            shared = indistinct.intersection(own)
             doubtful = [r for r, stall in stalls if len(stall.groups) > 1 or (r in shared and len(r.groups) == 1)]
             if doubtful:
                 reading["client_id"] = doubtful[0].cursor["client_id"]
@@ -291,10 +292,15 @@ def _may_continue(reader: Reader, cursor: CursorSample, t_ns: int, offset: int, 
     return has_stopped and (old["address"] == cursor["address"] or (is_resumption and offset <= old["limit"]))
 
 
-def _has_rivals(reader: Reader, of_partition: set[Reader]) -> bool:
-    """Return True if the readers of a partition that may be in this one's groups cannot be told apart."""
-    rivals = [other for other in of_partition if other.groups & reader.groups]
-    return len(reader.groups) > 1 or len(rivals) > len(set[str]().union(*(other.groups for other in rivals)))
+def _indistinct(of_partition: set[Reader]) -> Iterable[Reader]:
+    """Yield the readers of a partition that cannot be told from the others that may be in their groups."""
+    for reader in of_partition:
+        if len(reader.groups) > 1:
+            yield reader
+            continue
+        rivals = [other for other in of_partition if reader.groups <= other.groups]
+        if len(rivals) > len(set[str]().union(*(other.groups for other in rivals))):
+            yield reader
 
 
 def _peak_lag(stalls: Sequence[tuple[Reader, Stall]]) -> int:
