@@ -170,6 +170,7 @@ bench: $(STAMP)  ## measure docs/performance.md, and compare with Apache's serve
 	$(BIN)/python -m bench.scrape
 	$(BIN)/python -m bench.cluster_scale --svg docs/cluster-scale.svg
 	$(BIN)/python -m bench.growth
+	$(BIN)/python -m bench.features
 	$(BIN)/python -m bench.many_partitions --runs 3
 	$(BIN)/python -m bench.reassignment
 	$(BIN)/python -m bench.ensemble --quick

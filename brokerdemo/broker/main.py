@@ -84,7 +84,6 @@ from brokerdemo.broker.timers import Timers
 from brokerdemo.broker.znodes import Worker
 from brokerdemo.common import logs
 from brokerdemo.common.errors import ClusterError, Code, errno_name
-from brokerdemo.common.event_types import DiskFailed
 from brokerdemo.common.listeners import LOOPBACK, PLAINTEXT, is_loopback
 from brokerdemo.kafka.client.connection import PLAIN_PORT
 from coordination.durable_file import replace_file
@@ -92,6 +91,7 @@ from coordination.exception_groups import first_leaf
 from coordination.storage.directory_lock import DirectoryLock
 from coordination.storage.errors import DirectoryLockedError, StorageError
 lazy from brokerdemo.broker.metrics import MetricsEndpoint
+lazy from brokerdemo.common.event_types import DiskFailed
 
 # Replies of the coordination service pass from kazoo's thread to trio's, and a busy thread holds the GIL for CPython's
 # switch interval, 5 ms by default. On a busy machine with 2 cores, this shorter interval cuts the time to read the

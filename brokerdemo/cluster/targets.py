@@ -10,12 +10,12 @@ running cluster, without duplicates and in the order written. `all` means every 
 excludes a target: `random,!controller` chooses among the other brokers. `up --seed` seeds the generator of `random`.
 """
 
-import difflib
 import re
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Literal
+lazy import difflib
 lazy from random import Random
 
 from brokerdemo.common.errors import ClusterError, Code

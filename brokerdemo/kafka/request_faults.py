@@ -13,10 +13,10 @@ import json
 import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
-from difflib import get_close_matches
 from enum import StrEnum
 from fnmatch import fnmatchcase
 from typing import Final, Literal, NamedTuple, Self
+lazy from difflib import get_close_matches
 
 from brokerdemo.common.durations import format_ms, parse_ms
 from brokerdemo.kafka.client_ids import is_internal_client

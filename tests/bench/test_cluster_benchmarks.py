@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from bench import differences, growth, idle, latency, like_kafka, many_partitions, request_costs
+from bench import differences, features, growth, idle, latency, like_kafka, many_partitions, request_costs
 from brokerdemo.broker.serving.connection import HANDLERS
 from brokerdemo.scenario import experiment
 from brokerdemo.scenario.discovery import load_file
@@ -86,3 +86,11 @@ def test_request_costs_covers_every_api_of_clients(capsys: pytest.CaptureFixture
         measured = {line.split()[1] for line in table.splitlines() if line.startswith("| ")}
         assert served - measured == {"WriteTxnMarkers"}
     assert "| dead | fenced | healthy with --like-kafka | dead with --like-kafka | fenced with" in in_failures
+
+
+@pytest.mark.parametrize("feature", ["acls", "readers", "metrics", "repairs"])
+def test_features(capsys: pytest.CaptureFixture[str], feature: str) -> None:
+    assert features.main([feature, "--usual", "1", "--rounds", "1"]) == 0
+    rows = capsys.readouterr().out.splitlines()[3:]
+    assert len(rows) >= 4
+    assert all(float(row.split()[-4]) > 0 for row in rows)

@@ -47,12 +47,12 @@ from brokerdemo.broker.storage.partition_log import Appended, PartitionLog
 from brokerdemo.broker.storage.segment import DamagedLogError
 from brokerdemo.broker.timers import monotonic_ms, wall_ms
 from brokerdemo.broker.znodes import PartitionState, ReplicaAssignment
-from brokerdemo.common.event_types import LeaderStarted
 from brokerdemo.common.internal_topics import INTERNAL_TOPICS
 from brokerdemo.common.open_files import RESERVE_FILES, replicas_max
 from brokerdemo.kafka.api.produce import ACKS_ALL
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
 lazy from brokerdemo.broker.core.metrics import Counters
+lazy from brokerdemo.common.event_types import LeaderStarted
 
 CHECKPOINT_INTERVAL_S = 5.0
 # The minimum interval between checkpoints, per replica, so that writing them stays cheap with many replicas.

@@ -5,7 +5,9 @@ from typing import cast
 
 from brokerdemo.broker.event_channel import Channel
 from brokerdemo.broker.serving.required_rights import Right, Sender
-from brokerdemo.common.event_types import (
+from brokerdemo.common.samples import Credential
+from brokerdemo.kafka.client_ids import is_internal_client
+lazy from brokerdemo.common.event_types import (
     AccessDenied,
     CloseCause,
     ConnectionClosed,
@@ -16,8 +18,6 @@ from brokerdemo.common.event_types import (
     RightUsed,
     ShareGroupRejected,
 )
-from brokerdemo.common.samples import Credential
-from brokerdemo.kafka.client_ids import is_internal_client
 
 REPEAT_AFTER_S = 1.0
 DENIALS_MAX = 100  # in that time, because one request may name thousands of resources
@@ -37,34 +37,37 @@ class ClientNotices:
         self._emit(cast("LoggedIn", {"event": "logged_in", **fields, **credential}))
 
     def login_rejected(self, client_id: str, reason: str, cause: LoginFailure, principal: str = "") -> None:
-        event = LoginRejected(
-            event="login_rejected", broker=self._channel.broker_id, client_id=client_id, reason=reason
-        )
+        broker = self._channel.broker_id
+        event: LoginRejected = {"event": "login_rejected", "broker": broker, "client_id": client_id, "reason": reason}
         self._emit({**event, "cause": cause, "principal": principal})
 
     def connection_closed(
         self, client_id: str, reason: str, cause: CloseCause | None = None, principal: str = ""
     ) -> None:
-        broker = self._channel.broker_id
-        event = ConnectionClosed(event="connection_closed", broker=broker, client_id=client_id, reason=reason)
+        event: ConnectionClosed = {
+            "event": "connection_closed",
+            "broker": self._channel.broker_id,
+            "client_id": client_id,
+            "reason": reason,
+        }
         if cause is not None:
             event["cause"], event["principal"] = cause, principal
         self._emit(event)
 
     def share_group_rejected(self, client_id: str, group: str) -> None:
         broker = self._channel.broker_id
-        self._emit(ShareGroupRejected(event="share_group_rejected", broker=broker, client_id=client_id, group=group))
+        self._emit({"event": "share_group_rejected", "broker": broker, "client_id": client_id, "group": group})
 
     def read_replica_chosen(self, client_id: str, rack: str, follower: int, partitions: list[str]) -> None:
         self._emit(
-            ReadReplicaChosen(
-                event="read_replica_chosen",
-                broker=self._channel.broker_id,
-                client_id=client_id,
-                rack=rack,
-                follower=follower,
-                partitions=partitions,
-            )
+            {
+                "event": "read_replica_chosen",
+                "broker": self._channel.broker_id,
+                "client_id": client_id,
+                "rack": rack,
+                "follower": follower,
+                "partitions": partitions,
+            }
         )
 
     def rights_needed(self, client_id: str, request: str, sender: Sender) -> None:

@@ -21,7 +21,6 @@ from brokerdemo.broker.serving.connection import HANDLERS, Connection, PendingRe
 from brokerdemo.broker.serving.kafka_apis import KafkaApis
 from brokerdemo.broker.settings.definitions import CLIENT_AUTH, CONNECTIONS_MAX_REAUTH_MS, ENABLED_MECHANISMS
 from brokerdemo.broker.settings.startup import CA, CERTIFICATE, TOKEN_KEY, USERS
-from brokerdemo.common.event_types import CloseCause
 from brokerdemo.common.samples import Credential, CredentialKind, OpenLogin
 from brokerdemo.kafka import bearer_tokens
 from brokerdemo.kafka.errors import ErrorCode
@@ -42,6 +41,7 @@ from brokerdemo.kafka.server_connection import Event, Request, ServedApis, Serve
 from coordination.auth import distinguished_name
 from coordination.faults.sockets import RECEIVE_BYTES, TcpSocket, network
 from coordination.tls_connection import TlsConnection
+lazy from brokerdemo.common.event_types import CloseCause
 
 # The most data that is encrypted ahead of what the socket has accepted.
 SEND_BYTES = 64 * 1024

@@ -9,11 +9,11 @@ The settings themselves are in `definitions`. The first place that has a value w
 Kafka counterpart: ConfigDef, and the precedence of DynamicBrokerConfig.
 """
 
-import difflib
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any
+lazy import difflib
 
 from brokerdemo.broker import znodes
 from brokerdemo.broker.settings.names import OTHER_NAMES, dotted

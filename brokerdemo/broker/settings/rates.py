@@ -1,7 +1,7 @@
 """Parses transfer rates as people write them, such as `10MB/s`, `1.5 GiB/s` and `100Mbit/s`."""
 
 import re
-from fractions import Fraction
+lazy from fractions import Fraction
 
 from brokerdemo.broker.settings.rejected import shortened
 from brokerdemo.broker.znodes import UNTHROTTLED

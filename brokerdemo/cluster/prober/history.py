@@ -9,9 +9,9 @@ from array import array
 from bisect import bisect_left
 from dataclasses import dataclass, field
 
-from brokerdemo.common.event_types import Ack
 from brokerdemo.common.plurals import noun_for, plural
 from brokerdemo.kafka.record_batch import BatchHeader
+lazy from brokerdemo.common.event_types import Ack
 
 PROBLEMS_MAX = 5
 ACKS_MAX = 500

@@ -41,7 +41,6 @@ from brokerdemo.broker.identity import login_with
 from brokerdemo.cluster.prober.history import CheckResult, Reading
 from brokerdemo.cluster.prober.producer import Crash, Schedule, ScheduledProducer
 from brokerdemo.cluster.prober.readers import Readers, ReadersReply
-from brokerdemo.common.event_types import LoadLimited, ProberEvent, RecordsChecked
 from brokerdemo.common.events import JSON
 from brokerdemo.kafka import record_batch
 from brokerdemo.kafka.api.fetch import FETCH, FetchPartition, FetchRequest, FetchTopic
@@ -58,6 +57,7 @@ from brokerdemo.kafka.client.event_loops import FETCH_BY_NAME, ProducerLoop
 from brokerdemo.kafka.client.producer import Report
 from brokerdemo.kafka.client.security_settings import Login
 from brokerdemo.kafka.errors import ErrorCode, KafkaError
+lazy from brokerdemo.common.event_types import ProberEvent, RecordsChecked
 
 CLIENT_ID = "prober"
 EVENTS_MAX = 10_000  # a supervisor that leaves this many events unread is hung
@@ -187,14 +187,14 @@ class Prober:
             if is_behind or was_behind:
                 reached_per_s = round((producer.acked - acked) * 1e9 / (now_ns - began_ns))
                 self._send(
-                    LoadLimited(
-                        event="load_limited",
-                        t_ns=now_ns,
-                        source=CLIENT_ID,
-                        rate_per_s=self._rate_per_s,
-                        reached_per_s=reached_per_s,
-                        skipped=producer.skipped - skipped,
-                    )
+                    {
+                        "event": "load_limited",
+                        "t_ns": now_ns,
+                        "source": CLIENT_ID,
+                        "rate_per_s": self._rate_per_s,
+                        "reached_per_s": reached_per_s,
+                        "skipped": producer.skipped - skipped,
+                    }
                 )
             was_behind = is_behind
 
@@ -335,7 +335,7 @@ class Prober:
         }
         if total.problems:
             fields["problems"] = total.problems
-        self._send(RecordsChecked({**fields, **check_fields}))
+        self._send({**fields, **check_fields})
 
 
 async def read_back(producer: ScheduledProducer, connections: Connections, within_s: float) -> CheckResult:

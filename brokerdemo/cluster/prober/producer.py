@@ -9,7 +9,6 @@ from typing import NamedTuple
 from brokerdemo.cluster.prober.deliveries import Deliveries
 from brokerdemo.cluster.prober.history import AckedBatches
 from brokerdemo.common.durations import NS_PER_MS, NS_PER_S
-from brokerdemo.common.event_types import Ack, WritesResumed, WritesStalled
 from brokerdemo.common.moments import STALL_NS
 from brokerdemo.kafka.api.metadata import MetadataResponse
 from brokerdemo.kafka.api.produce import PartitionProduceResponse
@@ -17,6 +16,7 @@ from brokerdemo.kafka.client.partitions import AskMetadata
 from brokerdemo.kafka.client.producer import RETRY_MIN_NS, Action, Producer, Report, Send
 from brokerdemo.kafka.errors import ErrorCode
 from brokerdemo.kafka.record_batch import Record
+lazy from brokerdemo.common.event_types import Ack, WritesResumed, WritesStalled
 
 CHECK_WITHIN_MS = 10_000
 """How long a check waits by default for all writes to be acknowledged and readable."""

@@ -21,8 +21,8 @@ from brokerdemo.cluster.processes.fault_table import FaultTable
 from brokerdemo.cluster.processes.host import start_time
 from brokerdemo.cluster.targets import Target
 from brokerdemo.common.errors import ClusterError, Code
-from brokerdemo.common.event_types import ProcessExited
 from brokerdemo.common.suggestions import suggest
+lazy from brokerdemo.common.event_types import ProcessExited
 
 FDS_MAX = 8
 

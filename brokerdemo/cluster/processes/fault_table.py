@@ -20,10 +20,10 @@ from typing import Any, Final
 import trio
 
 from brokerdemo.cluster.background import Background
-from brokerdemo.cluster.targets import Target
-from brokerdemo.common.event_types import FaultInjected
 from brokerdemo.faults.base import IN, OUT
 from coordination.faults import sockets as network
+lazy from brokerdemo.cluster.targets import Target
+lazy from brokerdemo.common.event_types import FaultInjected
 
 CLIENTS: Final = "clients"
 PROBER: Final = "prober"

@@ -12,11 +12,11 @@ from typing import Any
 
 lazy import psutil
 
-from brokerdemo.cluster.up_options import PORT_MAX
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.open_files import files_needed
 from brokerdemo.common.suggestions import suggest
 from coordination.ports import check_free
+lazy from brokerdemo.cluster.up_options import PORT_MAX
 
 _TAIL_LINES = 3
 

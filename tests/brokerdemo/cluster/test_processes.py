@@ -258,6 +258,7 @@ import sys
 from brokerdemo.cluster.processes import zygote
 zygote.initialize()
 unused = {"brokerdemo.cluster.supervisor", "coordination.server.main", "asyncio", "email"}
+unused |= {"brokerdemo.common.event_types", "brokerdemo.cluster.up_options", "difflib", "fractions"}
 print(*sys.modules.keys() & {"brokerdemo.broker.main", *unused})
 """
     imported = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout
