@@ -264,7 +264,7 @@ def run(
             `--vary`, each variant is compared with the same one there. `--against .` shows how much equal code differs.
         --for: The cluster is healed and measured after each run, and keeps its records, topics and settings. A failed
             assertion ends the soak, and a loss does not. Each variant gets this time, one after the other. The runs
-            are kept in a file until the end, and the supervisor keeps only its latest 10,000 events and 1,000 faults.
+            are kept in a file until the end, and the supervisor keeps only its latest 30,000 events and 1,000 faults.
         --alerts: A plain rule file, or `PrometheusRule` manifests. It implies `--like-kafka`, and replaces the rules
             that the scenario declares. It cannot be combined with `--for` or `--against`.
         --alert-label: It replaces a label of the targets that has the same name, such as `job`.

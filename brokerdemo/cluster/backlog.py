@@ -8,6 +8,7 @@ itself, and they keep their order.
 
 from collections import deque
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 import trio
@@ -20,6 +21,8 @@ QUIET_EACH_S: Final = 0.000015
 """The events have stopped coming if there is none for `QUIET_S` and this long for each outage. A plan takes less."""
 WAIT_MAX_S: Final = 2.0
 LINES_PER_TURN: Final = 100
+LINES_MAX: Final = 20_000
+"""They may all be applied at once, so the event log must have room for them before its readers get a turn."""
 _OF_PARTITIONS: Final = b"assignment_", b"isr_", b"leader_", b"follower_", b"first_ack"
 _MAY_WAIT: Final = tuple(b'{"event":"%b' % name for name in _OF_PARTITIONS)
 
@@ -29,7 +32,7 @@ class Backlog:
 
     def __init__(self, outages: Outages) -> None:
         self._outages = outages
-        self._lines: deque[tuple[Callable[[bytes], None], bytes]] = deque()
+        self._lines: deque[Callable[[], object]] = deque()
         self._is_catching_up = False
 
     @property
@@ -45,7 +48,15 @@ class Backlog:
             return
         if not self._lines:
             start_soon(self._catch_up_when_quiet)
-        self._lines.append((handle, line))
+        self._lines.append(partial(handle, line))
+        self.catch_up(len(self._lines) - LINES_MAX)
+
+    def in_turn(self, action: Callable[[], object]) -> None:
+        """Call `action` now, or else after the lines that are waiting, so that the caller need not wait for those."""
+        if self._lines:
+            self._lines.append(action)
+        else:
+            action()
 
     def catch_up(self, lines_max: float = float("inf")) -> None:
         """Handle the waiting lines now. A call from one of their handlers does nothing."""
@@ -54,8 +65,7 @@ class Backlog:
         self._is_catching_up = True
         try:
             for _ in range(int(min(lines_max, len(self._lines)))):
-                handle, line = self._lines.popleft()
-                handle(line)
+                self._lines.popleft()()
         finally:
             self._is_catching_up = False
 

@@ -244,7 +244,7 @@ class CoordinationClient:
         workers = {
             b: Broker(epoch=epoch, host=worker.host, port=worker.port) for b, (worker, epoch) in read.workers.items()
         }
-        self._log.backlog.catch_up()
+        self._log.catch_up()
         if event := compare(self._log.model.state, began_ns, read.controller, workers, read.partitions):
             self._log.emit(event, SOURCE)
 

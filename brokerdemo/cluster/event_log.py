@@ -1,8 +1,8 @@
 """The supervisor's event log. It numbers events, keeps the latest in memory and writes all of them to a file.
 
-`append` never blocks and does no I/O, because it runs on the failover path, between a broker's death and the closing of
-its session. A background task writes `events.ndjson`. Followers read from memory at their own pace; one that falls too
-far behind gets a `FellBehindError` and delays nobody.
+`append` does no I/O, because it runs on the failover path, between a broker's death and the closing of its session. It
+only applies the events that still wait in the `backlog` first. A background task writes `events.ndjson`. Followers read
+from memory at their own pace; one that falls too far behind gets a `FellBehindError` and delays nobody.
 
 `append` applies each event to the cluster's model before anything else sees it. It then calls the listeners, which must
 be fast and must not change the event. They may append further events, which all listeners see afterwards. So their
@@ -29,7 +29,7 @@ from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.event_types import BaseEvent, Event, is_a, names_of
 from brokerdemo.observe.model.cluster_model import ClusterModel, Update
 
-CAPACITY = 10_000
+CAPACITY = 30_000
 BATCH_MAX = 500
 """The number of events that a client gets with one write."""
 RETRY_WRITE_S = 1.0
@@ -135,12 +135,16 @@ class EventLog:
         """The `seq` of the oldest event in memory, or `last_seq + 1` if the log is empty."""
         return self.last_seq - len(self._ring) + 1
 
+    def catch_up(self) -> None:
+        """Append the events that have arrived, but still wait in the backlog."""
+        self.backlog.catch_up()
+
     def append(self, event: Event, line: bytes | None = None) -> Event:
         """Number an event, apply it to the model, wake the followers and call the listeners. Return it as stored.
 
         Pass the event's JSON as `line` if it has arrived in that form, so that it need not be encoded again.
         """
-        self.backlog.catch_up()
+        self.catch_up()
         seq = self.last_seq + 1
         kept = cast("Event", {"seq": seq, **event})
         update = self.model.apply(kept)

@@ -38,11 +38,16 @@ class EventRequests:
         return {"last_seq": last_seq, "first_seq": self.log.first_seq}
 
     async def await_(self, *, event: Mapping[str, Any], since: Since = None, within_ms: Ms = None) -> AwaitReply:
-        timeout = self.request.timeout(within_ms)
+        timeout, seq = self.request.timeout(within_ms), self._seq_of(since)
         with trio.move_on_at(timeout.deadline):
-            async for record in self.log.follow(self._seq_of(since)):
+            async for record in self.log.follow(seq):
                 if matches(record.event, event):
                     return {"event": record.event}
+                seq = record.event["seq"]
+        self.log.catch_up()
+        for arrived in self.log.kept(seq):
+            if matches(arrived, event):
+                return {"event": arrived}
         last = ", ".join(f"{e.get('source')} {e['event']}" for e in self.log.kept(self.log.last_seq - 10))
         what = f"no event {event} within {timeout.ms:.0f} ms"
         raise ClusterError(Code.TIMED_OUT, what, f"the last ones were: {last}", suggest("events", "-f"))

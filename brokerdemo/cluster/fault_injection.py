@@ -107,6 +107,7 @@ class FaultInjector:
         Raises ClusterError (CONFLICT), without sending any signal, if a target is dead, already paused, or being
         stopped by another command.
         """
+        self._log.catch_up()
         if t0_ns is None and not issubclass(kind, CredentialFault):
             for target in targets:
                 self._check(target, kind)

@@ -88,7 +88,7 @@ class LocalRequests(
 
 
 async def execute(context: ClusterContext, request: Request) -> object:
-    context.log.backlog.catch_up()
+    context.log.catch_up()
     requests: verbs.LocalSupervisor = LocalRequests(context, request)
     return await request.call.run_on(requests)
 

@@ -31,6 +31,8 @@ class Events(Protocol):
 
     async def wait_change(self, after: int | None = None) -> None: ...
 
+    def catch_up(self) -> None: ...
+
 
 class Timeout:
     """A time limit that starts when it is created. Several waits may share it.
@@ -110,6 +112,9 @@ async def wait_until(
             timeout.announce(obstacle)
             announced = obstacle
         is_last = now >= give_up_at
+        if is_last and events is not None:
+            events.catch_up()
+            now = trio.current_time()
         with trio.move_on_at(now + LAST_CHECK_S if is_last else give_up_at):
             seen = events.last_seq if events else 0
             missing = await check()

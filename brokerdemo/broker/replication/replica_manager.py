@@ -176,9 +176,9 @@ class ReplicaManager:
             self._report_smaller_isr(replica)
             has_lost_follower = True
         self._report_versions(replica)
-        # A follower may have fetched before this broker knew about the replica. That one has left is no news to others.
-        if is_reassigned or state.handover is not None or not has_lost_follower:
-            self._mark(replica)
+        # A follower may have fetched before this broker knew the state. That one has left is no news to those in sync.
+        is_news_to_all = is_reassigned or state.handover is not None or not has_lost_follower
+        self._mark(replica, without=() if is_news_to_all else partition.isr)
         self._handovers.note(replica)
         self.checker.notice(replica)
         self._acknowledge_and_notify(replica)
@@ -578,11 +578,10 @@ class ReplicaManager:
             if session.waiting is not None:
                 session.waiting.answer_if_enough()
 
-    def _mark(self, replica: Replica) -> list[FetchSession]:
+    def _mark(self, replica: Replica, without: Container[int] = ()) -> list[FetchSession]:
         """Mark the replica as changed in its followers' fetch sessions, and return those sessions."""
-        followers = [
-            self.sessions[broker] for broker in replica.partition.assignment.replicas if broker in self.sessions
-        ]
+        sessions, brokers = self.sessions, replica.partition.assignment.replicas
+        followers = [sessions[broker] for broker in brokers if broker in sessions and broker not in without]
         for session in followers:
             session.mark(replica.key)
         return followers

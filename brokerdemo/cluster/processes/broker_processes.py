@@ -228,16 +228,17 @@ class LocalBroker(Process):
     async def _watch_end(self, run: _Incarnation, nursery: Background) -> None:
         ended_ns = await run.child.wait_ended()
         if run is self._run:
-            self._brokers.note_unexpected_exit(self, ended_ns)
+            self._brokers.log.backlog.in_turn(partial(self._brokers.note_unexpected_exit, self, ended_ns))
         nursery.start_soon(self._report_end, run)
         # Close the session in the task that the exit woke, because any delay here adds to the failover time.
         await self._close_session(run)
+        self._brokers.log.catch_up()
 
     async def _report_end(self, run: _Incarnation) -> None:
         exited = run.child.exit_event(self.name)
         if not run.child.doomed:
             run.exit = self.explain(exited)
-        self._brokers.log.emit(exited | {"broker": self.broker_id})
+        self._brokers.log.backlog.in_turn(partial(self._brokers.log.emit, exited | {"broker": self.broker_id}))
 
     def explain(self, exited: ProcessExited) -> BrokerExit:
         """Return why the broker's latest process has ended."""

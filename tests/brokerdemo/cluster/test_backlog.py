@@ -4,8 +4,10 @@ from unittest.mock import Mock
 
 import trio
 
-from brokerdemo.cluster.backlog import MANY_OUTAGES, WAIT_MAX_S, Backlog
+from brokerdemo.cluster.backlog import LINES_MAX, MANY_OUTAGES, WAIT_MAX_S, Backlog
 from brokerdemo.cluster.event_log import EventLog
+from brokerdemo.cluster.event_requests import EventRequests
+from brokerdemo.cluster.waiting import wait_until
 
 OF_PARTITION, OF_BROKER = b'{"event":"leader_started"}', b'{"event":"broker_stopping"}'
 
@@ -24,14 +26,41 @@ async def test_no_other_event_waits_or_overtakes(nursery: trio.Nursery) -> None:
     assert handled == [OF_PARTITION, OF_BROKER]
 
 
-async def test_an_event_of_the_supervisor_follows_those_that_wait(nursery: trio.Nursery) -> None:
+def log_with_backlog(nursery: trio.Nursery, *names: str) -> EventLog:
     log = EventLog()
-    log.backlog = Backlog(Mock(count=1000))
-    for name in "first", "second":
+    log.backlog = Backlog(Mock(count=100_000))
+    for name in names:
         log.backlog.receive(nursery.start_soon, lambda _, name=name: log.emit({"event": name}), OF_PARTITION)
+    return log
+
+
+async def test_the_events_of_the_supervisor_follow_those_that_wait(nursery: trio.Nursery) -> None:
+    log = log_with_backlog(nursery, "first", "second")
+    log.backlog.in_turn(lambda: log.emit({"event": "third"}))
     assert log.kept(0) == []
-    log.emit({"event": "third"})
-    assert [event["event"] for event in log.kept(0)] == ["first", "second", "third"]
+    log.emit({"event": "fourth"})
+    assert [event["event"] for event in log.kept(0)] == ["first", "second", "third", "fourth"]
+
+
+async def test_a_reader_does_not_fall_behind_if_all_are_applied_at_once(nursery: trio.Nursery) -> None:
+    log = log_with_backlog(nursery, *["early"] * (LINES_MAX + 5))
+    assert log.last_seq == 5
+    follower = log.follow(log.last_seq)
+    log.catch_up()
+    assert (await anext(follower)).event["seq"] == 6
+
+
+async def test_a_wait_does_not_time_out_while_its_event_waits(nursery: trio.Nursery, autojump_clock) -> None:
+    log, timeout = log_with_backlog(nursery, "wanted"), Mock(deadline=0.5, ms=500)
+    requests = EventRequests()
+    requests.log, requests.request = log, Mock(timeout=lambda _ms: timeout)
+    assert (await requests.await_(event={"event": "wanted"}))["event"]["seq"] == 1
+    log = log_with_backlog(nursery, "wanted")
+
+    async def missing() -> str:
+        return "" if log.last_seq else "the event"
+
+    assert await wait_until(log, missing, Mock(deadline=1.0, ms=500)) is None
 
 
 async def test_events_wait_until_they_stop_coming_but_not_for_ever(nursery: trio.Nursery, autojump_clock) -> None:

@@ -96,6 +96,15 @@ async def test_the_loss_of_one_follower_is_no_news_to_another(apis: Any) -> None
     assert follower.news({}) == {0: (0, True)}
 
 
+async def test_a_follower_that_reads_its_removal_before_the_leader_joins_with_its_next_fetch(apis: Any) -> None:
+    follower, manager = Follower(apis), apis.replica_manager
+    follower.learns(follower.asks({0: 0}, state_version=1))
+    manager.become_leader_or_follower("t", TOPIC_ID, 0, ReplicaAssignment((1, 2)), state(isr=(1,)), 1)
+    apis.metadata.epochs[2] = FOLLOWER_EPOCH
+    follower.news({})
+    assert manager.replicas["t", 0].partition.maximal_isr == (1, 2)
+
+
 async def test_a_waiting_follower_is_answered_with_what_was_appended(apis: Any) -> None:
     follower = Follower(apis)
     follower.news({0: 0, 1: 0})
