@@ -2,7 +2,6 @@
 
 import re
 from collections.abc import Mapping
-from contextlib import suppress
 from typing import Annotated, Any
 
 import typer
@@ -10,6 +9,7 @@ import typer
 from brokerdemo.cli import kill, screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cluster.control_socket import verbs
+from brokerdemo.common.durations import readable_ms
 from brokerdemo.common.errors import ClusterError
 from brokerdemo.common.process_names import processes_are
 from brokerdemo.common.suggestions import suggest
@@ -209,8 +209,11 @@ def _after_repair(fault: FaultReport, *, may_be_last_copy: bool) -> FaultReport:
     is_live = any(broker["id"] == fault["target"] and broker["state"] == "live" for broker in status["brokers"])
     if is_live and not status.get("like_kafka") and not may_be_last_copy:
         recovered = {"event": "fault_recovered", "fault": fault["fault"]}
-        with suppress(ClusterError):  # the report says what is missing
+        try:
             client.call(verbs.await_(event=recovered, since=0, within_ms=REPAIR_WITHIN_MS))
+        except ClusterError:  # the report says what is missing
+            waited, later = readable_ms(REPAIR_WITHIN_MS), suggest("timeline", fault["fault"])
+            screen.say(f"Stopped waiting after {waited}. A large log takes longer to check; see {later} later.")
     return client.call(verbs.timeline(fault=fault["fault"]))
 
 

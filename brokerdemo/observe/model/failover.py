@@ -131,7 +131,9 @@ class Failover:
             self.partitions.note_own_takeovers(partition_changes)
 
         # An event from before the fault may arrive after it, as the processes report independently.
-        if event["t_ns"] >= self.t0_ns and not self._is_from_victim(event):
+        if event["t_ns"] < self.t0_ns:
+            self.partitions.forget_handed_over(partition_changes)
+        elif not self._is_from_victim(event):
             self._note_milestone(event)
             # Unless the target is leaving, the controller can only have changed its partitions for other reasons.
             is_failing_over = self._is_fatal or seen.has_left

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
+from math import inf
 from typing import NamedTuple
 
 from brokerdemo.common import event_types as ev
@@ -108,6 +109,19 @@ class TargetPartitions:
             self.waiting_since_ns[key] = max(t_ns, injected["t_ns"])
         elif "probed" in injected:  # otherwise no prober runs
             self.unacked.add(key)
+
+    def forget_handed_over(self, changes: Iterable[PartitionChange]) -> None:
+        """Forget the partitions that another broker took over before the fault, but has reported only after it."""
+        for change in changes:
+            key, after = change.key, change.after
+            epochs = self.probed if key.topic == PROBER_TOPIC else self.led
+            if after and change.is_takeover and after.leader_epoch > epochs.get(key, inf):
+                del epochs[key]
+                self.unserved.discard(key)
+                self.unacked.discard(key)
+                self.waiting_since_ns.pop(key, None)
+                if self._injected["target"] not in after.isr:
+                    self._unwritten.discard(str(key))
 
     def apply(self, event: BaseEvent, changes: Iterable[PartitionChange], *, is_failing_over: bool) -> None:
         """Note what an event shows. A write of the controller counts only while the target `is_failing_over`."""

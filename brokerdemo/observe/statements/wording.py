@@ -15,6 +15,7 @@ from brokerdemo.common.events import (
 from brokerdemo.common.moments import REPLICATED
 from brokerdemo.common.plurals import describe_offsets, listed, noun_for, plural, some
 from brokerdemo.common.process_names import processes_name
+from brokerdemo.common.samples import NAMED_PARTITIONS_MAX
 from brokerdemo.common.suggestions import suggest
 from brokerdemo.observe.model.entities import NO_LEADER
 from brokerdemo.observe.model.outages import Cause
@@ -268,6 +269,11 @@ def partitions(names: Collection[str], most: int = 3, first: Collection[str] = (
     return ", ".join(users) + (f" and {plural(internal, 'internal partition')}" if internal else "")
 
 
+def _sampled(named: str, names: Collection[str]) -> str:
+    """Say in the text for the partitions of a sample that there may be more, if it has as many as it may name."""
+    return re.sub(r" and (?=\d+ more)", " and at least ", named) if len(names) >= NAMED_PARTITIONS_MAX else named
+
+
 def _records_of(records: str, names: Collection[str], most: int, first: Collection[str] = ()) -> str:
     """Name the partitions of some records, so that `and 3 more` cannot be taken for a number of records."""
     named = partitions(names, most, first)
@@ -512,7 +518,7 @@ def _gap(gap: t.ProducerGap, most: int) -> str:
         f"longest {'gap' if gap.counts_from == 'estimate' else 'wait'} of {gap.producer}: {length}, on {gap.partition}"
     )
     text += ", from its arrival at the leader" if gap.counts_from == "arrival" else ""
-    text += f"; over 1 s also on {partitions(gap.others, most)}" if gap.others else ""
+    text += f"; over 1 s also on {_sampled(partitions(gap.others, most), gap.others)}" if gap.others else ""
     return text + ("; a dead or paused broker may hide a longer one" if gap.may_be_hidden else "")
 
 
@@ -525,7 +531,7 @@ def _silence(silent: t.ProducerSilent, most: int) -> str:
         length = f"the last {readable_ms(silent.ms)}" if silent.is_after_incident else f"{length} so far"
     if silent.state == "cut_off":
         return f"{silent.producer} is cut off: {nothing} for {length}"
-    where = f" to {partitions(silent.partitions, most)}" if silent.partitions else ""
+    where = f" to {_sampled(partitions(silent.partitions, most), silent.partitions)}" if silent.partitions else ""
     return f"{nothing} from {silent.producer}{where} for {length}"
 
 
@@ -539,7 +545,7 @@ def _group_stalled(stalled: t.GroupStalled, most: int) -> str:
         facts = [f"read {again} again"] * bool(stalled.read_again) + [left] * bool(stalled.left_lag)
         return f"{who} {', and '.join(facts)}"
     length = f"{_inflect('[|up to ]', stalled.partitions)}{readable_ms(stalled.ms)}"
-    nothing = f"nothing of {some(stalled.partitions, most)} for {length}"
+    nothing = f"nothing of {_sampled(some(stalled.partitions, most), stalled.partitions)} for {length}"
     parts = [f"{who} has read {nothing} so far" if stalled.is_stalled else f"{who} read {nothing}"]
     if stalled.peak_lag:
         gone = (

@@ -5,6 +5,7 @@ import pytest
 from brokerdemo.observe import waterfall
 from brokerdemo.observe.model.cluster_model import ClusterModel
 from brokerdemo.observe.statements import answers
+from brokerdemo.observe.statements.types import ProducerSilent
 from brokerdemo.observe.statements.wording import say
 from brokerdemo.observe.timeline import Line, summary_of
 from tests.brokerdemo.observe.example_events import CHECK, load
@@ -432,3 +433,9 @@ def test_the_cut_of_a_client_has_one_id_in_the_timeline_of_an_earlier_fault():
     log.check(9_000)
     assert "fault f1, then f2\n" in log.text("f1")
     assert "f3" not in log.text("f1") + log.text("f1", brief=True) + log.text("f2", brief=True)
+
+
+@pytest.mark.parametrize(("count", "rest"), [(49, "and 46 more"), (50, "and at least 47 more")])
+def test_a_list_of_partitions_that_a_sample_may_have_shortened_gives_no_total(count: int, rest: str) -> None:
+    names = tuple(f"t/{number}" for number in range(count))
+    assert f"to t/0, t/1, t/2 {rest} for" in say(ProducerSilent("shop", names, 2000, "ended", has_tried=True))

@@ -149,6 +149,23 @@ def test_a_broker_that_hands_over_is_replaced_before_it_leaves() -> None:
     assert stages["serving"] == 25.116
 
 
+@pytest.mark.parametrize("still_led", [{}, {"t/1": 0}])
+def test_a_partition_that_was_handed_over_just_before_a_kill_awaits_no_leader(still_led: dict[str, int]) -> None:
+    fault = {"event": "fault_injected", "fault": "f1", "t_ns": 10**9, "target": 1, "broker": 1, "signal": "KILL"}
+    timeline = Followed({**fault, "led": {"t/0": 0, **still_led}, "roles": ["leader"], "kind": "kill"})
+    takeover = {"event": "leader_started", "topic": "t", "leader_epoch": 1, "isr": [1, 2]}
+    for ms, broker, event in [
+        (-5, 2, {**takeover, "partition": 0}),
+        (10, 2, {"event": "broker_lost", "broker": 1, "controller_epoch": 1, "by": "certificate"}),
+        (15, 2, {"event": "assignment_written", "partitions": ["t/0", "t/1"]}),
+        (18, 2, {**takeover, "partition": 1}),
+    ]:
+        timeline.feed({"t_ns": 10**9 + ms * 10**6, "source": f"broker {broker}", "broker": broker, **event})
+    report = timeline.report()
+    assert (report["recovered"], report["led"]) == (True, [*still_led])
+    assert report["stages_ms"]["serving"] == (18 if still_led else 15)
+
+
 def stop_of_the_controller(**cause: Any) -> dict[str, Any]:
     """Return the report for a controller that hands over its partition at 5 ms and gets a successor at 330 ms."""
     fault = {"event": "fault_injected", "fault": "f1", "t_ns": 0, "target": 1, "broker": 1, "led": {"t/0": 0}}
