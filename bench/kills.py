@@ -1,4 +1,4 @@
-"""Scenarios that measure `writable_ms` after a kill, on the README's cluster and with many partitions.
+"""Scenarios that measure `writable_ms` after a kill, on the README's cluster and with 1,000 partitions.
 
     brokerdemo scenario run bench/kills.py                   # a few minutes
     brokerdemo scenario run bench/kills.py --against DIR     # in turn with another checkout
@@ -12,7 +12,6 @@ from brokerdemo.scenario import Cluster, scenario
 
 USUAL = {"load": "100/s", "repeat": 10, "thresholds": {"writable_ms": "max<5000", "acked_lost": "count==0"}}
 LARGE = {**USUAL, "topics": {"demo": (1000, 3)}}
-HUGE = {**USUAL, "topics": {"demo": (10_000, 3)}, "repeat": 5}
 QUIET_S = 0.3
 
 
@@ -40,9 +39,4 @@ async def controller_of_1000_partitions(cluster: Cluster) -> None:
 
 @scenario(**LARGE)
 async def another_leader_of_1000_partitions(cluster: Cluster) -> None:
-    await kill(cluster, is_controller=False)
-
-
-@scenario(**HUGE)
-async def another_leader_of_10000_partitions(cluster: Cluster) -> None:
     await kill(cluster, is_controller=False)

@@ -111,6 +111,7 @@ def kill_and_restart(cluster: Cluster) -> Iterator[tuple[str, float]]:
     wait_for_partitions(cluster, "isr", without=target)
     yield "kill, until every partition has a leader", fault["stages_ms"]["serving"]
     yield "kill, until no ISR has the broker", last_isr_change_ms(cluster, fault["t_ns"])
+    yield "kill, writable_ms", fault["moments"]["writable_ms"]
     yield "kill, until the command returns", returned_ms
     for kind in used:
         yield f"kill, CPU time: {kind}", used[kind] - used_before[kind]

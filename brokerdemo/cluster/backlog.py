@@ -2,7 +2,7 @@
 
 Such a failover has two or three events for each partition, and applying them to the model takes as long as the failover
 itself. The supervisor still reads them at once, so that none is lost if its broker dies, but applies them when they
-have stopped coming, or before any other event or request. No reported time depends on this: a process stamps its events
+have stopped coming, or before any other event or query. No reported time depends on this: a process stamps its events
 itself, and they keep their order.
 """
 
@@ -36,9 +36,13 @@ class Backlog:
         self._is_catching_up = False
 
     @property
+    def has_lines(self) -> bool:
+        return bool(self._lines)
+
+    @property
     def is_waiting(self) -> bool:
         """True while a large failover is under way, or its events have yet to be applied."""
-        return bool(self._lines) or self._outages.count > MANY_OUTAGES
+        return self.has_lines or self._outages.count > MANY_OUTAGES
 
     def receive(self, start_soon: Callable[..., None], handle: Callable[[bytes], None], line: bytes) -> None:
         """Call `handle` with a line: now, or after a large failover if it is only about partitions."""

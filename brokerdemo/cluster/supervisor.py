@@ -88,7 +88,10 @@ class LocalRequests(
 
 
 async def execute(context: ClusterContext, request: Request) -> object:
-    context.log.catch_up()
+    call = request.call
+    only_waits = call.verb in ("await", "obstacle") or (call.verb == "events" and call.arguments.get("follow"))
+    if not only_waits:  # a test that waits for a large failover must not slow it down
+        context.log.catch_up()
     requests: verbs.LocalSupervisor = LocalRequests(context, request)
     return await request.call.run_on(requests)
 

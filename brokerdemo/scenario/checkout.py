@@ -209,7 +209,8 @@ class Baseline:
 
     def send(self, words: list[str]) -> None:
         """Have its brokerdemo begin a command."""
-        self._output.truncate(0)
+        self._output.seek(0)  # the process shares this position
+        self._output.truncate()
         with suppress(BrokenPipeError):  # the caller finds no result, and shows the output
             self._commands.write(json.dumps(words).encode() + b"\n")
 

@@ -23,7 +23,7 @@ def own_home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 def test_many_partitions(capsys: pytest.CaptureFixture[str]) -> None:
     assert many_partitions.main(["--partitions", "20", "--runs", "1", "--records", "--json"]) == 0
     lines = json.loads(capsys.readouterr().out)["lines"]
-    assert [line["partitions"] for line in lines] == [6] * 9 + [20] * 9
+    assert [line["partitions"] for line in lines] == [6] * 10 + [20] * 10
     assert all(line["ratio"] > 0 for line in lines if "CPU time" not in line["name"])
     assert any(line["ms"] > 0 for line in lines if "CPU time" in line["name"])
 

@@ -42,6 +42,8 @@ class OutlookRequests(Operations):
 
     async def obstacle(self, *, to: str, within_ms: Ms = None, partitions: Sequence[str] = ()) -> ObstacleReply:
         context = self.context
+        if to != "moves" and context.log.backlog.has_lines:
+            return {"obstacle": None}  # a large failover is making progress, and a read of all znodes would delay it
         state, _is_fresh = await context.coordination.read_or_last_known()
         deadline_ns = time.monotonic_ns() + (inf if within_ms is None else within_ms) * NS_PER_MS
         match to:
