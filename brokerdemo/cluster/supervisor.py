@@ -87,10 +87,13 @@ class LocalRequests(
     """Serves every request of the control socket."""
 
 
+def _only_waits(call: verbs.Call[Any]) -> bool:
+    """Return True for a request of a client that waits. It must not slow a large failover down (`backlog.py`)."""
+    return call.verb in ("await", "obstacle", "ping") or (call.verb == "events" and bool(call.arguments.get("follow")))
+
+
 async def execute(context: ClusterContext, request: Request) -> object:
-    call = request.call
-    only_waits = call.verb in ("await", "obstacle") or (call.verb == "events" and call.arguments.get("follow"))
-    if not only_waits:  # a test that waits for a large failover must not slow it down
+    if not _only_waits(request.call):
         context.log.catch_up()
     requests: verbs.LocalSupervisor = LocalRequests(context, request)
     return await request.call.run_on(requests)

@@ -5,8 +5,10 @@ from unittest.mock import Mock
 import trio
 
 from brokerdemo.cluster.backlog import LINES_MAX, MANY_OUTAGES, WAIT_MAX_S, Backlog
+from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.event_requests import EventRequests
+from brokerdemo.cluster.supervisor import execute
 from brokerdemo.cluster.waiting import wait_until
 
 OF_PARTITION, OF_BROKER = b'{"event":"leader_started"}', b'{"event":"broker_stopping"}'
@@ -61,6 +63,14 @@ async def test_a_wait_does_not_time_out_while_its_event_waits(nursery: trio.Nurs
         return "" if log.last_seq else "the event"
 
     assert await wait_until(log, missing, Mock(deadline=1.0, ms=500)) is None
+
+
+async def test_a_query_gets_the_waiting_events_but_a_wait_does_not_hurry_them(nursery: trio.Nursery) -> None:
+    log = log_with_backlog(nursery, "waiting")
+    context = Mock(log=log)
+    assert await execute(context, Mock(call=verbs.obstacle(to="leaders"))) == {"obstacle": None}
+    assert log.last_seq == 0
+    assert (await execute(context, Mock(call=verbs.events())))["last_seq"] == 1
 
 
 async def test_events_wait_until_they_stop_coming_but_not_for_ever(nursery: trio.Nursery, autojump_clock) -> None:
