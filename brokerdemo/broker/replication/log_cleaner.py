@@ -83,6 +83,8 @@ class LogCleaner:
             settings = replica.log.settings
             if not settings.compact or trio.current_time() < self._retry_s.get(replica.key, 0):
                 continue
+            if replica.log.may_hide_uncommitted_marker(replica.partition.high_watermark):
+                continue  # a truncation could still undo that transaction, so its records must replace no others
             stable = replica.log.last_stable_offset(replica.partition.high_watermark)
             try:
                 cleaner = Cleaner(replica.log, stable, now_ms)

@@ -503,6 +503,10 @@ class PartitionLog:
             return high_watermark
         return min(high_watermark, max(self.log_start_offset, first_unstable))
 
+    def may_hide_uncommitted_marker(self, high_watermark: int) -> bool:
+        """Return True if `last_stable_offset` may pass a transaction whose marker was uncommitted before a restart."""
+        return high_watermark < self._producers.resumed_offset
+
     def aborted_transactions(self, begin: int, end: int) -> list[AbortedTransaction]:
         """Return the aborted transactions that may have records between the offsets `begin` and `end`."""
         return self._producers.aborted.overlapping(begin, end)

@@ -47,6 +47,9 @@ class StoredProducers:
 
     If the replay has met a hole, the state lacks its batches. It is then not saved, and `undecided_offset` is the start
     of the first transaction whose marker may be in a hole.
+
+    A snapshot has no trace of a transaction that has ended, even if its marker was not committed yet. So the state
+    knows nothing of the markers before `resumed_offset`, the offset of the snapshot that it was loaded from.
     """
 
     def __init__(self, directory: str, offsets: Iterable[int] = ()) -> None:
@@ -55,6 +58,7 @@ class StoredProducers:
         self.offsets = sorted(offsets)
         self.is_complete = True
         self.undecided_offset = _NO_END
+        self.resumed_offset = 0
         self._directory = directory
 
     def assert_invariants(self, log_end_offset: int) -> None:
@@ -76,7 +80,7 @@ class StoredProducers:
         state = self._read(offset)
         if state is None:
             return False
-        self.state = state
+        self.state, self.resumed_offset = state, offset
         return True
 
     def replay(self, segments: Segments) -> int:
@@ -87,6 +91,7 @@ class StoredProducers:
         """
         begin = segments.start_offset
         self.state, self.is_complete, self.undecided_offset = ProducerStateManager(), True, _NO_END
+        self.resumed_offset = 0
         for offset in reversed(self.offsets):
             if segments.start_offset <= offset <= segments.end_offset and self.resume_at(offset):
                 begin = offset

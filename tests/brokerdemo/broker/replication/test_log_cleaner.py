@@ -13,7 +13,7 @@ from brokerdemo.broker.replication import log_cleaner
 from brokerdemo.broker.replication.log_cleaner import LogCleaner
 from brokerdemo.broker.storage.partition_log import PartitionLog
 from brokerdemo.broker.znodes import PartitionState, ReplicaAssignment
-from brokerdemo.kafka.record_batch import HEADER_BYTES, Record, build
+from brokerdemo.kafka.record_batch import HEADER_BYTES, Record, TxnMarker, build
 from tests.brokerdemo.broker.replication.local_replica import SETTINGS, replica
 from tests.brokerdemo.broker.replication.local_replica import sync_without_thread as sync_without_thread
 from tests.brokerdemo.broker.storage.log_operations import values
@@ -49,6 +49,27 @@ async def test_committed_records_are_compacted_once(
     assert hot.log.size_bytes < before[0] / 4
     assert [behind.log.size_bytes, plain.log.size_bytes] == before[1:]
     assert PartitionLog.open(tmp_path, "hot", 0, hot.topic_id, SETTINGS).clean_offset == 18
+
+
+async def test_a_transaction_replaces_no_record_until_its_marker_is_committed_even_after_a_restart(
+    tmp_path: Path, nursery: trio.Nursery, autojump_clock: trio.testing.MockClock
+) -> None:
+    accounts = replica(tmp_path, "accounts", 0, 0)
+    log = accounts.log
+    log.append_as_leader(memoryview(build([Record(b"committed", b"key")])), 0)
+    for sequence in range(20):
+        producer = {"producer_id": 7, "producer_epoch": 0, "base_sequence": sequence, "is_transactional": True}
+        log.append_as_leader(memoryview(build([Record(b"undecided", b"key")], **producer)), 0)
+    accounts.partition.high_watermark = log.log_end_offset
+    log.append_marker(7, 0, TxnMarker(True, 0), 0, 0)
+    log.close()
+    accounts.log = log = PartitionLog.open(tmp_path, "accounts", 0, accounts.topic_id, SETTINGS)
+    nursery.start_soon(LogCleaner({accounts.where: accounts}, Channel(1)).run)
+    await trio.sleep(10)
+    assert b"committed" in values(log)
+    accounts.partition.high_watermark = log.log_end_offset
+    await trio.sleep(10)
+    assert b"committed" not in values(log)
 
 
 @pytest.mark.parametrize("harm", [damage_first_record, lose_first_segment])
