@@ -63,9 +63,10 @@ class Channel:
         if self.before_emit is not None:
             self.before_emit()
         fields: dict[str, object] = {"broker": self.broker_id, **event}  # for the controller's events that name none
-        payload = {"event": event["event"], "t_ns": time.monotonic_ns(), "source": self._source, **fields}
+        name = fields.pop("event")
+        payload = {"event": name, "t_ns": time.monotonic_ns(), "source": self._source, **fields}
         self._send(payload)
-        self._log_later(fields)
+        self._log_later(fields | {"event": name})
         for listener in self.listeners:
             listener(payload)
 

@@ -153,12 +153,12 @@ def test_kill_9_and_sigterm_lose_no_acknowledged_write(tmp_path: Path) -> None:
         client.create("/mine", b"", ephemeral=True)
         assert password == password_of(session_id)
         server.kill()
+        client.stop()  # it cannot close its session now, and would take it back from the other client
+        client.close()
         server.restart()
         with RawClient(server.port, session_id=session_id, password=password) as again:
             assert again.session.session_id == session_id
             assert again.error_codes(GetData(1, "/mine", False)) == [0]
-        client.stop()
-        client.close()
         assert server.stop() in (0, None)
         server.serve()
         reader = connected(server)
