@@ -10,7 +10,7 @@ from brokerdemo.cli import kill, screen
 from brokerdemo.cli import shared_options as opt
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.common.durations import readable_ms
-from brokerdemo.common.errors import ClusterError
+from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.process_names import processes_are
 from brokerdemo.common.suggestions import suggest
 from brokerdemo.faults.active import lasting_fault, without_further_parts
@@ -211,9 +211,11 @@ def _after_repair(fault: FaultReport, *, may_be_last_copy: bool) -> FaultReport:
         recovered = {"event": "fault_recovered", "fault": fault["fault"]}
         try:
             client.call(verbs.await_(event=recovered, since=0, within_ms=REPAIR_WITHIN_MS))
-        except ClusterError:  # the report says what is missing
+        except ClusterError as error:
+            if error.code != Code.TIMED_OUT:
+                raise
             waited, later = readable_ms(REPAIR_WITHIN_MS), suggest("timeline", fault["fault"])
-            screen.say(f"Stopped waiting after {waited}. A large log takes longer to check; see {later} later.")
+            screen.say(f"Stopped waiting for the repair after {waited}. To look again: {later}")
     return client.call(verbs.timeline(fault=fault["fault"]))
 
 

@@ -68,7 +68,10 @@ class Authorizer:
     def faults_behind(
         self, who: str, host: str, operation: Operation, kind: ResourceType, name: str | None
     ) -> set[str]:
-        """Return the faults that deny a right which the stored ACLs give. No `name` asks about Write on any topic."""
+        """Return the faults that deny a right which the stored ACLs give.
+
+        If `name` is None, the right is Write on any topic.
+        """
         faults, stored = self._revoking(who, host, operation, kind, name), self._stored
         if name is None:
             return faults if stored.allows_writing_some_topic(who, host) else set()

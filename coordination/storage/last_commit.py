@@ -22,7 +22,7 @@ class Commit(NamedTuple):
 
 
 class LastCommit:
-    """The memory of one family of processes, of which at most one at a time may be a standalone server."""
+    """A page that a parent shares with the processes that it forks. At most one of them may be a running server."""
 
     def __init__(self) -> None:
         self._words: memoryview | None = None

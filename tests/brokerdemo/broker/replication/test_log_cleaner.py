@@ -65,7 +65,7 @@ async def test_a_transaction_replaces_no_record_until_its_marker_is_committed_ev
     log.close()
     accounts.log = log = PartitionLog.open(tmp_path, "accounts", 0, accounts.topic_id, SETTINGS)
     nursery.start_soon(LogCleaner({accounts.where: accounts}, Channel(1)).run)
-    await trio.sleep(10)
+    await trio.sleep(10)  # simulated time, in which the cleaner makes several passes
     assert b"committed" in values(log)
     accounts.partition.high_watermark = log.log_end_offset
     await trio.sleep(10)
