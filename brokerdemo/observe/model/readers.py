@@ -59,9 +59,38 @@ class _Watch:
                 calm_ns = max(calm_ns, stall.caught_up_ns or inf)
                 yield stall
 
-    def note_left_lag(self, group: str, own: Sequence[Reader], committed: Mapping[str, int], now_ns: int) -> int:
+    def readers_of(self, group: str) -> list[Reader]:
+        """Return a group's readers, without those that have been retired, or that its commits have ruled out."""
+        return [reader for reader in self.readers[group] if group in reader.groups]
+
+    def indistinct(self) -> set[Reader]:
+        """Return the readers that cannot be told from another one of their partition."""
+        on_partition = defaultdict[str, set[Reader]](set)
+        for reader in (reader for readers in self.readers.values() for reader in readers if reader.groups):
+            on_partition[reader.partition].add(reader)
+        return {reader for readers in on_partition.values() for reader in _indistinct(readers)}
+
+    def reading_of(self, group: str, indistinct: set[Reader]) -> GroupReading:
+        """Return a group's reading. It names the client id if a stall may be that of another consumer with this id."""
+        until_ns, own = self.until_ns, self.readers_of(group)
+        stalls = [
+            (r, each) for r in self.readers[group] for each in self.stalls_of(r, until_ns) if group in each.groups
+        ]
+        usual_lags = {reader.partition: reader.usual.lag for reader in own}
+        reading = _reading(self.member, stalls, sum(usual_lags.values()))
+        shared = indistinct.intersection(own)
+        for reader, stall in stalls:
+            may_be_of_another_group = len(stall.groups) > 1
+            may_be_of_no_group = reader in shared and len(reader.groups) == 1
+            if may_be_of_another_group or may_be_of_no_group:
+                reading.setdefault("client_id", reader.cursor["client_id"])
+        reading["read_again"] = None if shared else sum(self.again[reader] for reader in own)
+        return reading
+
+    def note_left_lag(self, group: str, committed: Mapping[str, int], now_ns: int) -> int:
         """Return the lag that a group without members has left. An outage may hide it until its end."""
         if group not in self.left_lags and now_ns < self.until_ns:
+            own = self.readers_of(group)
             furthest = {reader.partition: reader for reader in sorted(own, key=lambda reader: reader.offset)}
             lag = sum(reader.left_lag(committed) for reader in furthest.values())
             if lag or not any(reader.is_due for reader in own):
@@ -144,13 +173,13 @@ class Readers:
             for client_id, host in {(member["client_id"], member.get("host", "")) for member in group["members"]}:
                 for topic in group["topics"]:
                     clients[client_id, host, topic].add(name)
-        latest = {_key(cursor): cursor for cursor in cursors}
+        latest = _merged(cursors)
         bound = {_key(reader.cursor): reader for readers in self._readers.values() for reader in readers}
         for key in bound.keys() & latest.keys():
             bound[key].cursor = latest[key]
         steps: list[tuple[int, Member | CursorSample, Read | None]] = [(m.t0_ns, m, None) for m in self._beginning]
-        steps += [(each["start"][0], each, None) for each in cursors if each["start"] and each["is_open"]]
-        steps += [(read[0], each, Read(*read)) for each in cursors for read in each["reads"]]
+        steps += [(each["start"][0], each, None) for each in latest.values() if each["start"] and each["is_open"]]
+        steps += [(read[0], each, Read(*read)) for each in latest.values() for read in each["reads"]]
         self._beginning = []
         for t_ns, cursor, read in sorted(steps, key=itemgetter(0)):
             if isinstance(cursor, Member):
@@ -223,27 +252,15 @@ class Readers:
 
     def _readings(self, watch: _Watch, now_ns: int) -> dict[str, GroupReading]:
         """Return the reading of each group."""
-        until_ns, readings = watch.until_ns, {}
-        on_partition = defaultdict[str, set[Reader]](set)
-        for reader in (reader for readers in watch.readers.values() for reader in readers if reader.groups):
-            on_partition[reader.partition].add(reader)
-        indistinct = {reader for readers in on_partition.values() for reader in _indistinct(readers)}
-        for group, readers in sorted(watch.readers.items()):
-            own = [reader for reader in readers if group in reader.groups]
-            stalls = [(r, stall) for r in readers for stall in watch.stalls_of(r, until_ns) if group in stall.groups]
-            lags = {reader.partition: reader.usual.lag for reader in own}
-            reading = readings[group] = _reading(watch.member, stalls, sum(lags.values()))
-            shared = indistinct.intersection(own)
-            doubtful = [r for r, stall in stalls if len(stall.groups) > 1 or (r in shared and len(r.groups) == 1)]
-            if doubtful:
-                reading["client_id"] = doubtful[0].cursor["client_id"]
-            reading["read_again"] = None if shared else sum(watch.again[reader] for reader in own)
+        indistinct, readings = watch.indistinct(), {}
+        for group in sorted(watch.readers):
+            reading = readings[group] = watch.reading_of(group, indistinct)
             if self._has_members(group):
                 watch.left_lags.pop(group, None)
                 continue
             reading["is_gone"] = True
             committed = self._groups[group]["offsets"] if group in self._groups else {}
-            if left_lag := watch.note_left_lag(group, own, committed, now_ns):
+            if left_lag := watch.note_left_lag(group, committed, now_ns):
                 reading["left_lag"] = left_lag
         return readings
 
@@ -268,6 +285,16 @@ class Readers:
 
 def _key(cursor: CursorSample) -> tuple[object, ...]:
     return cursor["pid"], cursor["address"], cursor["partition"], cursor["first_ns"]
+
+
+def _merged(cursors: Iterable[CursorSample]) -> dict[tuple[object, ...], CursorSample]:
+    """Return one report of each cursor. A broker's late answer comes in the same sample as its next one."""
+    merged: dict[tuple[object, ...], CursorSample] = {}
+    for cursor in cursors:
+        if (late := merged.get(_key(cursor))) is not None:
+            cursor = {**cursor, "start": late["start"] or cursor["start"], "reads": late["reads"] + cursor["reads"]}
+        merged[_key(cursor)] = cursor
+    return merged
 
 
 def _client(cursor: CursorSample) -> tuple[str, str]:

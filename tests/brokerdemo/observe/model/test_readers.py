@@ -39,6 +39,7 @@ class Shop:
         self.log, self.activity, self.readers, self.pid = Log(), ConsumerActivity(), Readers(), 1
         self.now_ms, self.stamps, self.consumers, self.committed = -3_000, [], [], {}
         self.write_every_ms, self.stamp_shift_ms, self.visible, self.has_leader = STEP_MS, 0, None, True
+        self.late_cursors = []
 
     def add(self, group="billing", client_id=None, **options):
         self.consumers.append(consumer := Consumer(group, client_id or group, len(self.consumers), **options))
@@ -83,6 +84,7 @@ class Shop:
         during = model.latest and Disruptions(model.latest[0], model.state, model.outages, now_ns)
         outages = during.outages_between if during else lambda *_: []
         cursors, ends = (self.activity.collect(), {"t/0": len(self.stamps)}) if self.has_leader else ([], {})
+        cursors, self.late_cursors = self.late_cursors + cursors, []
         readings = self.readers.sample(now_ns, cursors, ends, groups, outages)
         self.log.add(self.now_ms, "brokers_sampled", logs=[], groups={}, producers={}, readings=readings)
 
@@ -293,6 +295,16 @@ def test_a_reader_is_followed_to_the_next_leader_and_the_next_member(shop):
     shop.add(client_id="two", offset=first.offset - 30)
     reading = shop.reading(3_000)
     assert (reading["stalled_ms"], reading["read_again"], reading["caught_up_ms"]) == (2_500, 30, 2_500)
+
+
+def test_two_answers_of_a_broker_in_one_sample_are_of_the_same_reader(shop):
+    shop.add()
+    shop.inject()
+    shop.until(1_500)
+    shop.late_cursors = shop.activity.collect()
+    assert shop.said(9_000) == []
+    assert shop.readers.unread() == {"billing": []}
+    assert shop.reading(9_000)["read_again"] == 0
 
 
 @pytest.mark.parametrize("rival", ["audit", None])
