@@ -280,12 +280,12 @@ class ClusterContext:
         keep_data: bool = False,
         grace_s: float = GRACE_S,
         reason: str,
-        on_stopped: Callable[[str], None] = lambda _name: None,
+        on_step: Callable[[str, str], None] = lambda _name, _detail: None,
     ) -> DownReply:
         """Stop all processes except the supervisor, brokers first, and delete the data unless it is to be kept.
 
-        A process gets SIGKILL after `grace_s`, or with `force` at once, even during a graceful stop. `on_stopped` is
-        called with the name of each process that has exited. No process can be started after this call.
+        A process gets SIGKILL after `grace_s`, or with `force` at once, even during a graceful stop. `on_step` is
+        told of each process that has exited, and of a slow deletion. No process can be started after this call.
         """
         began_ns = time.monotonic_ns()
         if not self.brokers.stopping:
@@ -295,11 +295,12 @@ class ClusterContext:
         await self.faults.heal()  # a broker that is cut off cannot close its session
         await self.prober.stop()  # first, or it would see the shutdown as an outage
         await self.demo_clients.stop(grace_s=0)
+        on_stopped = partial(on_step, "stopped")
         killed = await self.brokers.stop(list(self.brokers.by_id.values()), grace_s=grace_s, on_stopped=on_stopped)
         for server in self.coordination_servers:
             if await server.stop(grace_s=grace_s):
                 on_stopped("coordination server" if self.ensemble is None else server.name)
-        await self.data.release(keep=keep_data)
+        await self.data.release(keep=keep_data, on_slow_deletion=partial(on_step, "deleting", "the data"))
         return {"cluster": self.options.name, "ms": round((time.monotonic_ns() - began_ns) / 1e6, 1), "killed": killed}
 
     def uptime_ms(self) -> float:

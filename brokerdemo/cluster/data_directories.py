@@ -9,6 +9,7 @@ import itertools
 import os
 import shutil
 import sys
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
@@ -20,6 +21,8 @@ from brokerdemo.cluster.up_options import UpOptions
 from brokerdemo.common.errors import ClusterError, Code
 from brokerdemo.common.suggestions import suggest
 from coordination.durable_file import replace_file
+
+SLOW_DELETION_S = 1.0
 
 
 class DataDirectories:
@@ -106,13 +109,12 @@ class DataDirectories:
         reopen = state_dir.reopen_command(self._paths, previous)
         return f"the data of the last cluster was moved aside. To reopen it, stop this cluster and run: {reopen}"
 
-    async def release(self, *, keep: bool) -> None:
+    async def release(self, *, keep: bool, on_slow_deletion: Callable[[], None]) -> None:
         """Delete or keep the data, and remove cluster.json. Call this after all processes have exited."""
         keep = keep or self._paths.keep_mark.exists()
         if self.is_started and self._options.data is None and not keep:
             # This can take minutes. Meanwhile `down` pings the supervisor, and `--force` needs its pid in cluster.json.
-            with suppress(OSError):
-                await trio.to_thread.run_sync(self._paths.remove_data)
+            await self._delete(on_slow_deletion)
         with suppress(OSError):
             self._paths.cluster_json.unlink()
         with suppress(OSError):  # on a full or read-only disk the data stays, and the next start moves it aside
@@ -120,6 +122,17 @@ class DataDirectories:
                 self._undo_start()
             elif self._options.data is None and keep:
                 self._paths.keep_mark.touch()
+
+    async def _delete(self, on_slow: Callable[[], None]) -> None:
+        async def report_if_slow() -> None:
+            await trio.sleep(SLOW_DELETION_S)
+            on_slow()
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(report_if_slow)
+            with suppress(OSError):
+                await trio.to_thread.run_sync(self._paths.remove_data)
+            nursery.cancel_scope.cancel()
 
     def _undo_start(self) -> None:
         kept = self._existing if self.is_reused else []

@@ -197,7 +197,7 @@ class BrokerRequests(Operations):
                 keep_data=keep_data,
                 grace_s=GRACE_S if within_ms is None else within_ms / 1000,
                 reason="down",
-                on_stopped=lambda name: self.request.step("stopped", name),
+                on_step=self.request.step,
             )
         raise AssertionError("nothing cancels this scope")
 
