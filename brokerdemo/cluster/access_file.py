@@ -83,29 +83,44 @@ def acls_of(entry: Any) -> list[Acl]:
     if not isinstance(entry, dict) or entry.keys() - _KEYS:
         raise ValueError(f"the only keys are {', '.join(_KEYS)}")
     permission, resource = _only_key(entry, ("allow", "deny")), _only_key(entry, _RESOURCES)
-    principal, written = entry[permission], entry.get("operations")
-    name = CLUSTER_NAME if resource == "cluster" and entry[resource] is True else entry[resource]
-    is_prefixed, host = entry.get("prefixed", False), entry.get("host", WILDCARD)
+    principal = entry[permission]
     if not isinstance(principal, str) or not re.fullmatch(r"[A-Z][a-z]\w*:.+", principal):
         raise ValueError('write the principal as "User:NAME", or "User:*" for everyone')
+    name, is_prefixed = _pattern(entry, resource)
+    kind, is_allowed, host = _RESOURCES[resource], permission == "allow", _host(entry.get("host", WILDCARD))
+    operations = _operations(entry.get("operations"))
+    return [Acl(principal, operation, kind, name, is_prefixed, is_allowed, host) for operation in operations]
+
+
+def _pattern(entry: Mapping[str, object], resource: str) -> tuple[str, bool]:
+    """Return the name of an entry's resource, and whether that name is a prefix."""
+    name = CLUSTER_NAME if resource == "cluster" and entry[resource] is True else entry[resource]
     if not isinstance(name, str) or not name or (resource == "cluster" and name != CLUSTER_NAME):
         raise ValueError(f"{resource} must be {'true' if resource == 'cluster' else 'a name in quotes'}")
-    if not isinstance(is_prefixed, bool):
+    if not isinstance(is_prefixed := entry.get("prefixed", False), bool):
         raise ValueError("prefixed must be true or false")
     if not is_prefixed and name != WILDCARD and name.endswith(WILDCARD) and resource == "topic":
         raise ValueError("* is a wildcard only by itself; leave it out, and add prefixed = true")
+    return name, is_prefixed
+
+
+def _host(written: object) -> str:
+    host = written if isinstance(written, str) else ""
     if host != WILDCARD:
         try:
-            ipaddress.ip_network(host if isinstance(host, str) else "", strict=False)
+            ipaddress.ip_network(host, strict=False)
         except ValueError:
             raise ValueError('host must be an IP address, a network such as 10.0.0.0/8, or "*"') from None
+    return host
+
+
+def _operations(written: object) -> list[Operation]:
+    """Return the operations in a list, which may spell them as `DescribeConfigs` or as `DESCRIBE_CONFIGS`."""
     names = [str(word).lower().replace("_", "") for word in written] if isinstance(written, list) else []
     if not names or not _BY_NAME.keys() >= set(names):
-        raise ValueError(
-            f"operations must be a list with some of {', '.join(operation.title for operation in Operation)}"
-        )
-    kind = _RESOURCES[resource]
-    return [Acl(principal, _BY_NAME[word], kind, name, is_prefixed, permission == "allow", host) for word in names]
+        known = ", ".join(operation.title for operation in Operation)
+        raise ValueError(f"operations must be a list with some of {known}")
+    return [_BY_NAME[name] for name in names]
 
 
 def _only_key(entry: Mapping[str, object], keys: Iterable[str]) -> str:
