@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 import trio
 
+from brokerdemo.cli import faults
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.control_socket.client import AsyncControlClient, ControlClient
 from brokerdemo.cluster.state_dir import select
@@ -255,3 +256,12 @@ def test_like_kafka_the_consumer_finds_the_wrong_checksum(cli: Cli) -> None:
     assert (consumed.code, consumed.lines) == (6, ["first"])
     assert "CRC-32C" in said(consumed)
     assert "brokerdemo consume demo -p 0 --from 2" in said(consumed)
+
+
+def test_corrupt_says_that_it_has_stopped_waiting_for_the_repair(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(faults, "REPAIR_WITHIN_MS", 200)
+    start(cli, brokers=2, replicas=2)
+    assert cli("cut 1 2").code == 0  # so that the repair cannot copy anything
+    corrupted = cli("disk follower:demo/0 corrupt")
+    assert "Stopped waiting for the repair after 200 ms. To look again: brokerdemo timeline f2" in said(corrupted)
+    assert "is repaired" not in said(corrupted)
