@@ -1042,9 +1042,10 @@ class LoginsSampled(Stamped):
 
 
 class AccessDenied(OfRight):
-    """A broker has denied a client a right. It reports the same denial at most once a second, and at most 100.
+    """A broker has denied a client a right. In one second, it reports each denial once, and at most 100 denials.
 
-    What a listing hides is no denial.
+    As on Kafka, an idempotent producer that may write to no topic is denied `IdempotentWrite` on the cluster. `Write`
+    on its topic is enough. What a listing hides is no denial.
     """
 
     event: Literal["access_denied"]

@@ -52,7 +52,10 @@ class GroupReading(TypedDict):
     """What a fault or a stop has meant for the readers of a consumer group. Times count from its beginning."""
 
     stalled_ms: float
-    """The longest time for which the group read nothing of a partition that had records for it; 0 if it never did."""
+    """The longest time for which the group read nothing of a partition that had records for it; 0 if none so far.
+
+    A stall may begin after `kill` has returned, so take the final value from `timeline`.
+    """
     partitions: list[str]
     """Up to 50 partitions that are stalled, or were for at least half that time. The worst comes first."""
     is_ongoing: bool

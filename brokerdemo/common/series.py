@@ -129,7 +129,7 @@ GROUP_PARTITION: Final = Family(
     "kafka_consumergroup_",
     *("consumergroup", "topic", "partition"),
     current_offset="The committed offset; -1 if the group has one only in other partitions of the topic.",
-    lag="The high watermark minus the committed offset, or -1 likewise.",
+    lag="The high watermark minus the committed offset, or -1 if that offset is -1.",
 )
 GROUP_TOPIC: Final = Family(
     "kafka_consumergroup_",

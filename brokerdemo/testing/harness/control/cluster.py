@@ -98,9 +98,9 @@ class Cluster(ClusterObserver):
     `"coordinator:GROUP"`, `"rack:NAME"`, `"random"` or `"coordination"`. A duration is a string such as `"500ms"`.
 
     Methods raise `ClusterError` if the cluster rejects the request, for example because the target does not exist.
-    They raise `NotInTime` if the timeout `within` expires. With Kafka's timing, its default is at least 63 s.
-    A wait for something that needs a repair, such as the restart of a broker, ends once it has needed it for that
-    default time, and names the repair.
+    They raise `NotInTime` if the timeout `within` expires, or `NotRecovered` if they wait for a fault's recovery. With
+    Kafka's timing, the default of `within` is at least 63 s. However long `within` is, a wait ends once the cluster has
+    needed a repair, such as the restart of a broker, for 10 s (63 s with Kafka's timing). The error names the repair.
     """
 
     def __init__(

@@ -75,7 +75,7 @@ class NotInTime(AssertionError):
 
 
 class NotRecovered(AssertionError):
-    """Raised when `recovered` times out. This `AssertionError` shows the stages that were completed."""
+    """Raised when `recovered`, `writable` or `replicated` times out. It shows the stages that were completed."""
 
     def __init__(self, why: str, raw: FaultReport) -> None:
         self.raw = raw
