@@ -172,6 +172,10 @@ class Reader:
     def look(self, now_ns: int, end: int | None, outages: OutagesBetween, *, has_members: bool) -> None:
         """Estimate the present stall. `end` is the partition's log end, if its leader has answered."""
         cursor, self.has_left = self.cursor, not self.cursor["is_open"]
+        is_answer_missing = end is None and not outages(self.partition, now_ns - 1, now_ns)
+        if is_answer_missing:
+            self.is_undecided = has_members
+            return
         is_busy = cursor["is_open"] and cursor["sent_ns"] > self.read_ns  # with a response that it has yet to confirm
         after_ns, offset = (cursor["sent_ns"], cursor["limit"]) if is_busy else (self.read_ns, self.offset)
         after_ns, due_ns = after_ns or self.born_ns, now_ns

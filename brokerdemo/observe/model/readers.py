@@ -3,6 +3,8 @@
 A Fetch names no group. Its cursor belongs to the groups that subscribe to the topic, and have a member with its client
 id and host. If several consumers of a partition share these, each is followed separately, and a stall counts for all
 their groups, until a group commits an offset that the stalled consumer cannot have reached.
+
+A busy broker's answer may miss some samples. Its partitions then stay as they were, until its cursors arrive.
 """
 
 from collections import Counter, defaultdict
@@ -31,12 +33,12 @@ PEAKS_MAX: Final = 16
 """A lag is added up at about this many moments, because thousands of partitions may have a stall each."""
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False)
 class _Watch:
     """The readers that were active when a fault or a stop began, by group."""
 
     member: Member
-    readers: dict[str, list[Reader]]
+    readers: dict[str, list[Reader]] = field(default_factory=dict)
     again: Counter[Reader] = field(default_factory=Counter)
     left_lags: dict[str, int] = field(default_factory=dict)
     """The lag that each group without members was first seen to have left, or 0 if it had finished."""
@@ -105,6 +107,8 @@ class Readers:
         self._readers: defaultdict[str, list[Reader]] = defaultdict(list)
         """By partition."""
         self._groups: dict[str, GroupSample] = {}
+        self._groups_at_answer: dict[str, Mapping[str, GroupSample]] = {}
+        """By partition: the groups when its leader last answered. Their commits precede its unreported reads."""
         self._beginning: list[Member] = []
         self._watches: list[_Watch] = []
         self.is_undecided = False
@@ -135,11 +139,12 @@ class Readers:
             for reader in list(readers):
                 has_members = any(map(self._has_members, reader.groups))
                 reader.look(now_ns, ends.get(partition), outages, has_members=has_members)
-                self._check_commits(reader, earlier)
+                self._check_commits(reader)
             readers[:] = [each for each in readers if each.groups and (each in watched or each.is_active(now_ns))]
         readings = {watch.member.id: self._readings(watch, now_ns) for watch in self._watches}
         self._close_watches(now_ns, readings)
-        return readings
+        self._groups_at_answer |= dict.fromkeys(ends.keys() & self._readers.keys(), self._groups)
+        return {name: of_groups for name, of_groups in readings.items() if of_groups}
 
     def unread(self) -> dict[str, list[tuple[str, int]]]:
         """Return for each group the partitions with records that it has yet to read, each since which sample."""
@@ -152,11 +157,16 @@ class Readers:
     def keep(self, partitions: Container[TopicPartition]) -> None:
         """Stop following the readers of partitions that no longer exist."""
         for name in [name for name in self._readers if TopicPartition.parse(name) not in partitions]:
+            self._groups_at_answer.pop(name, None)
             for reader in self._readers.pop(name):
                 reader.retire(reader.read_ns)
 
     def _has_members(self, group: str) -> bool:
         return group in self._groups and bool(self._groups[group]["members"])
+
+    def _earlier_commit(self, group: str, partition: str) -> int:
+        """Return what a group had committed in a partition when the leader last answered."""
+        return _committed(self._groups_at_answer.get(partition, {}), group, partition)
 
     def _set_periods(self) -> None:
         for watch in self._watches:
@@ -177,26 +187,26 @@ class Readers:
         bound = {_key(reader.cursor): reader for readers in self._readers.values() for reader in readers}
         for key in bound.keys() & latest.keys():
             bound[key].cursor = latest[key]
-        steps: list[tuple[int, Member | CursorSample, Read | None]] = [(m.t0_ns, m, None) for m in self._beginning]
+        watches = [*self._watches, *(_Watch(member) for member in self._beginning)]
+        steps: list[tuple[int, _Watch | CursorSample, Read | None]] = [(w.member.t0_ns, w, None) for w in watches]
         steps += [(each["start"][0], each, None) for each in latest.values() if each["start"] and each["is_open"]]
         steps += [(read[0], each, Read(*read)) for each in latest.values() for read in each["reads"]]
-        self._beginning = []
+        self._beginning, known = [], {reader for readers in self._readers.values() for reader in readers}
         for t_ns, cursor, read in sorted(steps, key=itemgetter(0)):
-            if isinstance(cursor, Member):
-                self._watch(cursor, earlier)
+            if isinstance(cursor, _Watch):
+                self._watch(cursor, earlier, known)
                 continue
             reader = bound.get(_key(cursor))
             if reader is None or reader.cursor is not cursor:
                 groups = clients.get((*_client(cursor), cursor["partition"].rpartition("/")[0]), set())
-                if (reader := self._reader_for(cursor, groups, t_ns, read, earlier)) is None:
+                if (reader := self._reader_for(cursor, groups, t_ns, read)) is None:
                     continue
                 bound[_key(cursor)] = reader
             if read and (again := reader.read(read, outages)) and self._watches:
                 self._watches[-1].again[reader] += again
+        del self._watches[:-WATCHES_MAX]
 
-    def _reader_for(
-        self, cursor: CursorSample, groups: set[str], t_ns: int, read: Read | None, earlier: Mapping[str, GroupSample]
-    ) -> Reader | None:
+    def _reader_for(self, cursor: CursorSample, groups: set[str], t_ns: int, read: Read | None) -> Reader | None:
         """Return the reader that a cursor continues at this time, or else a new one. Without a group, it has none."""
         partition, offset = cursor["partition"], read.offset if read else (cursor["start"] or (0, 0))[1]
         related = [each for each in self._readers[partition] if each.groups & groups or _is_same(each.cursor, cursor)]
@@ -204,7 +214,7 @@ class Readers:
             each.cursor["pid"] != cursor["pid"] and each.cursor["first_ns"] > cursor["first_ns"] for each in related
         ):
             return None  # a late report of a former leader
-        commits = (_committed(known, group, partition) for group in groups for known in (earlier, self._groups))
+        commits = (min(self._earlier_commit(g, partition), _committed(self._groups, g, partition)) for g in groups)
         is_resumption = offset >= min(commits, default=0)
 
         def distance(reader: Reader) -> tuple[bool, bool, int]:
@@ -219,11 +229,11 @@ class Readers:
             self._readers[partition].append(reader := Reader(cursor, set(groups), t_ns, offset))
         return reader
 
-    def _check_commits(self, reader: Reader, earlier: Mapping[str, GroupSample]) -> None:
+    def _check_commits(self, reader: Reader) -> None:
         """Rule out the groups that have committed an offset which a stalled reader cannot have reached."""
         if (stall := reader.present) is None or reader.bound is None:
             return
-        groups = {name for name in reader.groups if _committed(earlier, name, reader.partition) <= reader.bound}
+        groups = {name for name in reader.groups if self._earlier_commit(name, reader.partition) <= reader.bound}
         if groups:
             reader.groups, stall.groups = groups, groups & stall.groups
             return
@@ -231,24 +241,30 @@ class Readers:
         heirs = (each.born_ns for each in self._readers[reader.partition] if each.groups & reader.groups)
         reader.retire(min((born_ns for born_ns in heirs if born_ns > stall.began_ns), default=reader.read_ns))
 
-    def _watch(self, member: Member, earlier: Mapping[str, GroupSample]) -> None:
-        """Begin to measure the active readers of the groups that have members, against their pace until now."""
-        watch = _Watch(member, defaultdict(list))
-        active = [each for readers in self._readers.values() for each in readers if each.is_active(member.t0_ns)]
+    def _watch(self, watch: _Watch, earlier: Mapping[str, GroupSample], known: set[Reader]) -> None:
+        """Begin to measure the active readers of the groups that have members, against their pace until now.
+
+        A watch that has begun gets only the readers that a late answer has just revealed, which are not yet `known`.
+        """
+        member, is_new = watch.member, watch not in self._watches
+        candidates = (each for readers in self._readers.values() for each in readers if is_new or each not in known)
+        active = [each for each in candidates if each.is_active(member.t0_ns)]
+        added = defaultdict[str, list[Reader]](list)
         for reader in active:
             for group in reader.groups:
                 if reader.present or self._has_members(group) or (group in earlier and earlier[group]["members"]):
-                    watch.readers[group].append(reader)
+                    added[group].append(reader)
         paces, until_ns = {reader: reader.recent_pace() for reader in active}, watch.until_ns
-        for readers in watch.readers.values():
+        for group, readers in added.items():
+            watch.readers.setdefault(group, []).extend(readers)
             wait_ns = max(paces[reader].wait_ns for reader in readers)
             for reader in readers:
                 is_watched = reader.watched[0] < member.t0_ns <= reader.watched[1] or reader.present is not None
                 reader.is_slowed = isinstance(member, Fault) and needs_load(member)
                 reader.usual = paces[reader]._replace(wait_ns=wait_ns)
                 reader.watched = reader.watched[0] if is_watched else member.t0_ns, until_ns
-        if watch.readers:
-            self._watches = [*self._watches[1 - WATCHES_MAX :], watch]
+        if is_new and (watch.readers or any(map(self._has_members, self._groups))):
+            self._watches.append(watch)
 
     def _readings(self, watch: _Watch, now_ns: int) -> dict[str, GroupReading]:
         """Return the reading of each group."""

@@ -39,7 +39,7 @@ class Shop:
         self.log, self.activity, self.readers, self.pid = Log(), ConsumerActivity(), Readers(), 1
         self.now_ms, self.stamps, self.consumers, self.committed = -3_000, [], [], {}
         self.write_every_ms, self.stamp_shift_ms, self.visible, self.has_leader = STEP_MS, 0, None, True
-        self.late_cursors = []
+        self.late_cursors, self.answers = [], True
 
     def add(self, group="billing", client_id=None, **options):
         self.consumers.append(consumer := Consumer(group, client_id or group, len(self.consumers), **options))
@@ -83,7 +83,8 @@ class Shop:
             group["members"] += [{"client_id": each.client_id, "host": "127.0.0.1"}] * each.is_open
         during = model.latest and Disruptions(model.latest[0], model.state, model.outages, now_ns)
         outages = during.outages_between if during else lambda *_: []
-        cursors, ends = (self.activity.collect(), {"t/0": len(self.stamps)}) if self.has_leader else ([], {})
+        is_answered = self.has_leader and self.answers
+        cursors, ends = (self.activity.collect(), {"t/0": len(self.stamps)}) if is_answered else ([], {})
         cursors, self.late_cursors = self.late_cursors + cursors, []
         readings = self.readers.sample(now_ns, cursors, ends, groups, outages)
         self.log.add(self.now_ms, "brokers_sampled", logs=[], groups={}, producers={}, readings=readings)
@@ -305,6 +306,48 @@ def test_two_answers_of_a_broker_in_one_sample_are_of_the_same_reader(shop):
     assert shop.said(9_000) == []
     assert shop.readers.unread() == {"billing": []}
     assert shop.reading(9_000)["read_again"] == 0
+
+
+def test_a_reader_is_followed_to_a_new_leader_that_misses_a_sample(shop):
+    consumer = shop.add()
+    shop.fail_over()
+    shop.activity, shop.pid, shop.answers = ConsumerActivity(), 2, False
+    shop.stall(consumer, 100)
+    assert shop.said(1_000) == []
+    shop.answers = True
+    shop.until(2_500)
+    shop.write_every_ms = 0
+    assert shop.said(9_000) == []
+    assert shop.readers.unread() == {"billing": []}
+
+
+def test_a_stall_is_kept_although_its_leader_misses_the_samples_after_it(shop):
+    consumer = shop.add()
+    shop.inject()
+    shop.stall(consumer, 5_400)
+    shop.answers = False
+    shop.until(7_000)
+    shop.answers = True
+    assert shop.reading(9_000)["stalled_ms"] == 5_390
+
+
+def test_a_missing_answer_is_no_stall(shop):
+    shop.add(every_ms=30)
+    shop.inject()
+    shop.until(1_000)
+    shop.answers = False
+    assert shop.said(3_000) == []
+    assert shop.readers.is_undecided
+
+
+def test_a_group_is_measured_although_its_leader_answers_only_after_the_fault(shop):
+    consumer = shop.add()
+    shop.answers = False
+    shop.inject()
+    assert shop.reading(1_000) is None
+    shop.answers = True
+    shop.stall(consumer, 5_400)
+    assert shop.reading(9_000)["stalled_ms"] == 4_390
 
 
 @pytest.mark.parametrize("rival", ["audit", None])
