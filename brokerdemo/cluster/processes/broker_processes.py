@@ -176,6 +176,7 @@ class LocalBroker(Process):
         child, channel = await self._brokers.forks.fork_with_socket(
             "broker", self.broker_id, {**self.options, "port": self.port}, self.stderr_log
         )
+        self._brokers.log.catch_up()  # the exit of the previous process may still wait to be recorded
         self._previous = self._run if self._run is not None and not self._run.loss_reported else None
         run = self._run = _Incarnation(child, channel)
         child.on_outside_signal = lambda is_stopped, t_ns: self._brokers.note_outside_signal(self, is_stopped, t_ns)

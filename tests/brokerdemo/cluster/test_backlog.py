@@ -1,15 +1,20 @@
 """During a large failover, the supervisor applies the brokers' events later, and in the same order."""
 
-from unittest.mock import Mock
+import json
+from unittest.mock import AsyncMock, Mock
 
 import trio
+import trio.testing
 
 from brokerdemo.cluster.backlog import LINES_MAX, MANY_OUTAGES, WAIT_MAX_S, Backlog
 from brokerdemo.cluster.control_socket import verbs
 from brokerdemo.cluster.event_log import EventLog
 from brokerdemo.cluster.event_requests import EventRequests
+from brokerdemo.cluster.processes import broker_processes
 from brokerdemo.cluster.supervisor import execute
 from brokerdemo.cluster.waiting import wait_until
+from brokerdemo.testing.harness.observation.waiting import Waiter
+from tests.brokerdemo.testing.harness.control.fake_supervisor import Supervisor
 
 OF_PARTITION, OF_BROKER = b'{"event":"leader_started"}', b'{"event":"broker_stopping"}'
 
@@ -63,6 +68,45 @@ async def test_a_wait_does_not_time_out_while_its_event_waits(nursery: trio.Nurs
         return "" if log.last_seq else "the event"
 
     assert await wait_until(log, missing, Mock(deadline=1.0, ms=500)) is None
+
+
+async def test_a_test_does_not_time_out_while_its_event_waits(nursery: trio.Nursery, autojump_clock) -> None:
+    context, client = Mock(log=log_with_backlog(nursery, "wanted")), Supervisor()  # its streams get no event
+
+    async def call(verb, on_line=None):
+        async def send(lines):
+            for line in lines.splitlines():
+                on_line(json.loads(line))
+
+        return await execute(context, Mock(call=verb, send=send))
+
+    client.call = call
+    event = await Waiter(client).event(bool, names=["wanted"], since=0, within_ms=500, waited_for="it")
+    assert event["event"] == "wanted"
+
+
+async def test_an_exit_that_waits_is_not_taken_for_that_of_the_next_process(nursery, tmp_path, monkeypatch) -> None:
+    log, exits, has_ended = log_with_backlog(nursery), [], trio.Event()
+    brokers = Mock(log=log, note_unexpected_exit=lambda broker, _t_ns: exits.append(broker.child))
+    broker = broker_processes.LocalBroker(1, {"port": 1}, tmp_path, tmp_path / "data", brokers)
+
+    async def hang(_run):
+        await trio.sleep_forever()
+
+    broker._close_session = hang
+    first = Mock(alive=False, pid=1, wait_ended=has_ended.wait, exit_event=lambda _name: {"event": "exited"})
+    second = Mock(pid=2, wait_ended=trio.sleep_forever)
+    brokers.forks.fork_with_socket = AsyncMock(side_effect=[(first, None), (second, None)])
+    monkeypatch.setattr(broker_processes, "read_lines", AsyncMock())
+    monkeypatch.setattr(trio, "SocketStream", Mock())
+    monkeypatch.setattr(trio.socket, "from_stdlib_socket", Mock())
+    await broker.start(nursery)
+    log.backlog.receive(Mock(), Mock(), OF_PARTITION)
+    has_ended.set()
+    await trio.testing.wait_all_tasks_blocked()
+    assert exits == []
+    await broker.start(nursery)
+    assert exits == [first]
 
 
 async def test_a_query_gets_the_waiting_events_but_a_wait_does_not_hurry_them(nursery: trio.Nursery) -> None:

@@ -182,7 +182,17 @@ class Waiter:
                             # Only now: a cancellation can still discard the `return`, and the event must come again.
                             since = event.get("seq", since)
                     break  # the cluster has stopped
+        for event in await self._held_back(since, names):
+            if matches(event):
+                return event
         raise (obstacles.error if obstacles else NotInTime)(waited_for, within_ms, await self._latest(began))
+
+    async def _held_back(self, since: int, names: Sequence[str]) -> list[Event]:
+        """Return the events after `since`. During a large failover, a stream gets them late (`cluster/backlog.py`)."""
+        events: list[Event] = []
+        with trio.move_on_after(LATEST_WITHIN_S), suppress(ClusterError):
+            await self._client.call(verbs.events(since=since, names=names), lambda line: events.append(line["event"]))
+        return events
 
     async def _latest(self, since: int) -> list[Event]:
         """Return the last events after `since` for a message; none if the cluster has stopped or hangs."""
