@@ -87,7 +87,9 @@ class Supervisor:
         self.embedded = cluster.rng.random() < 0.5
         self.brokers = SimpleNamespace(by_id={}, drains=Counter())
         self.remote_brokers = SimpleNamespace(lost=set())
-        self.log = SimpleNamespace(last_seq=0, emit=lambda event: None, wait_change=self._wait_for_event)
+        self.log = SimpleNamespace(
+            last_seq=0, emit=lambda event: None, wait_change=self._wait_for_event, catch_up=lambda: None
+        )
         self.model = SimpleNamespace(state=SimpleNamespace(removed=frozenset()))
         self.last_known = SimpleNamespace(partitions={})  # so it finds no obstacle: every fault here ends by itself
         self.reread_pause_s = 0.25
