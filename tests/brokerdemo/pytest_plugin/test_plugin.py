@@ -129,7 +129,7 @@ def test_usage_mistakes_are_reported_concisely(project: Path) -> None:
         "'contoller' is not a target; did you mean controller?",
         "has no argument 'nodes'; it has n, session_timeout",
         "takes named arguments: brokers(n=3)",
-        "brokers(n=1, settings=...): min.insync=***: ",
+        "brokers(n=1, settings=...): min.insync=*** cannot be set\n  there is no such setting",
         "brokers(n=0): 0 brokers cannot be started",
     ):
         assert told in out
