@@ -8,10 +8,12 @@ import time
 from unittest.mock import Mock
 
 import pytest
-from confluent_kafka import Producer
+from confluent_kafka import Consumer, Producer
 
+from brokerdemo.broker.settings.definitions import STANDARD_AUTHORIZER
 from brokerdemo.testing.harness.fixtures.synchronous_cluster import Brokers
 from brokerdemo.testing.harness.programs.service import Service
+from tests.brokerdemo.scenario.test_alerts import RULES, needs_prometheus
 
 pytestmark = pytest.mark.brokers(n=3, session_timeout="8s", topics={}, settings={"min.insync.replicas": "2"})
 
@@ -69,17 +71,38 @@ def test_no_method_of_a_service_is_left_out():
     assert methods_of(Service) == {"start", "stop", "kill"}
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("has_crashed", [False, True])
-def test_every_method_of_the_brokers_works_beside_a_service(brokers, tmp_path, has_crashed):
-    spy, within = Mock(wraps=brokers), "60s"
-    (tmp_path / "shop.py").write_text(WAITS)
-    service = spy.service([sys.executable, tmp_path / "shop.py"])
-    spy.until(lambda: service.output, within=within)
-    if has_crashed:
-        os.kill(service.pid, signal.SIGUSR1)
-        spy.until(lambda: service.exit_code == 3, within=within)
+# The methods that need a cluster with other options, and have tests of their own below.
+OF_USERS = {"set_user", "users", "delete_user", "allow", "deny", "acls", "remove_acls", "logins", "secure_arguments"}
+OF_CREDENTIALS = {
+    "rotate_password",
+    "revoke",
+    "expire_certificate",
+    "renew_certificate",
+    "stop_token_endpoint",
+    "affected",
+}
+OF_ALERTS = {"prometheus", "alerted", "alerts"}
 
+
+@pytest.fixture(params=["running", "crashed"])
+def spy(request, brokers, tmp_path):
+    """`brokers` beside a service, with a record of the methods that the test has called."""
+    (tmp_path / "shop.py").write_text(WAITS)
+    service = brokers.service([sys.executable, tmp_path / "shop.py"])
+    brokers.until(lambda: service.output, within="60s")
+    if request.param == "crashed":
+        os.kill(service.pid, signal.SIGUSR1)
+        brokers.until(lambda: service.exit_code == 3, within="60s")
+    return Mock(wraps=brokers)
+
+
+def called(spy):
+    return {name for name, *_ in spy.method_calls}
+
+
+@pytest.mark.long
+def test_every_method_of_the_brokers_works_beside_a_service(brokers, spy):
+    within = "60s"
     since, since_ns, topic = spy.now(), time.monotonic_ns(), spy.topic("orders", partitions=1)
     spy.create_topic("short-lived", partitions=1, within=within)
     spy.fill("short-lived", megabytes=0.1, within=within)
@@ -102,6 +125,13 @@ def test_every_method_of_the_brokers_works_beside_a_service(brokers, tmp_path, h
     spy.pause(1)
     spy.resume(1)
 
+    consumer = Consumer({"bootstrap.servers": brokers.bootstrap, "group.id": "g", "auto.offset.reset": "earliest"})
+    consumer.subscribe([topic])
+    assert consumer.poll(60).value() == b"order"
+    assert spy.caught_up(spy.kill(f"follower:{topic}/0"), group="g").caught_up_ms >= 0
+    spy.heal(within=within)
+    consumer.close()
+
     spy.load("20/s", topic=topic)
     assert spy.refresh().status["prober"]["topic"] == topic
     killed = spy.kill(1)
@@ -119,7 +149,42 @@ def test_every_method_of_the_brokers_works_beside_a_service(brokers, tmp_path, h
     spy.remove_broker(spy.add_broker(within=within))
     spy.steady(within=within)
 
-    assert {name for name, *_ in spy.method_calls} == methods_of(Brokers)
+    assert called(spy) | {"service", "until"} == methods_of(Brokers) - OF_USERS - OF_CREDENTIALS - OF_ALERTS
+
+
+SECURE = {"authorizer.class.name": STANDARD_AUTHORIZER, "ssl.client.auth": "required"}
+
+
+@pytest.mark.long
+@pytest.mark.brokers(
+    n=1, session_timeout="8s", topics={}, sasl="shop:secret", tls=True, oauth="endpoint", settings=SECURE
+)
+def test_the_methods_for_users_and_credentials_work_beside_a_service(spy):
+    spy.set_user("ann", "secret")
+    assert "ann" in spy.users()
+    own = [*spy.allow("User:ann", "Read", topic="a"), *spy.deny("User:ann", "Write", topic="a")]
+    assert set(own) <= set(spy.acls())
+    assert "security_protocol" in spy.secure_arguments("aiokafka")
+    assert spy.logins() == []
+    with spy.rotate_password("ann") as fault, spy.revoke("User:ann", "Read", topic="a"), spy.stop_token_endpoint():
+        assert not spy.affected(fault).refused
+    with spy.expire_certificate():
+        spy.renew_certificate()
+    spy.remove_acls(own)
+    spy.delete_user("ann")
+    assert called(spy) == OF_USERS | OF_CREDENTIALS
+
+
+@needs_prometheus
+@pytest.mark.long
+@pytest.mark.brokers(n=2, session_timeout="8s", topics={}, metrics=True)
+def test_the_methods_for_alerts_work_beside_a_service(brokers, spy, tmp_path):
+    (tmp_path / "rules.yaml").write_text(RULES)
+    with spy.prometheus(tmp_path / "rules.yaml", labels={"env": "prod"}, scrape_interval="1s"):
+        killed = brokers.kill(1)
+        assert spy.alerted("Down", killed).name == "Down"
+        assert [alert.name for alert in spy.alerts(killed).fired] == ["Down"]
+    assert called(spy) == OF_ALERTS
 
 
 def test_the_properties_of_the_fixtures_can_be_read(brokers, zookeeper):
