@@ -1,7 +1,4 @@
-"""An Apache Kafka broker in ZooKeeper mode runs on the coordination server, and survives a restart of that server.
-
-Needs Java, and Kafka's jars in the directory that KAFKA_LIBS names (`libs` of a Kafka 3.x distribution).
-"""
+"""An Apache Kafka broker in ZooKeeper mode runs on the coordination server, and survives a restart of that server."""
 
 import subprocess
 from collections.abc import Iterator
@@ -10,13 +7,13 @@ from pathlib import Path
 
 import pytest
 
+from bench import kafka_peer
 from coordination.connect_string import parse
 from coordination.testing import apache, server
 from coordination.testing.process import Process
 from coordination.tools.shell.zkcli_client import Client
-from tests.peers.conftest import KAFKA_LIBS, needs_kafka
 
-pytestmark = [pytest.mark.peers, pytest.mark.timeout(300), needs_kafka]
+pytestmark = [pytest.mark.peers, pytest.mark.timeout(300), pytest.mark.usefixtures("java_and_maven")]
 
 TOOL_TIMEOUT_S = 90.0
 SESSION_TIMEOUT_MS = 6000
@@ -28,7 +25,7 @@ CONSUMER = "org.apache.kafka.tools.consumer.ConsoleConsumer"
 
 
 def java(main: str, *arguments: str) -> list[str]:
-    return ["java", *apache.QUICK_JVM, "-cp", f"{KAFKA_LIBS}/*", main, *arguments]
+    return ["java", *apache.QUICK_JVM, "-cp", kafka_peer.class_path(kafka_peer.VERSION), main, *arguments]
 
 
 @dataclass
