@@ -8,7 +8,7 @@ from pathlib import Path
 
 import trio
 
-from brokerdemo.cluster.external.requirements import FILES, REQUEST_LOGS
+from brokerdemo.cluster.external.requirements import REQUEST_LOGS
 from brokerdemo.common.durations import NS_PER_S, format_ms
 from brokerdemo.common.plurals import listed
 from brokerdemo.kafka.client import real_time as time
@@ -24,7 +24,7 @@ from brokerdemo.testing.certify.traffic import Traffic
 from brokerdemo.testing.harness.clients import request_log_reader
 from brokerdemo.testing.harness.control.cluster import Cluster
 from brokerdemo.testing.harness.programs.feed import FIRST_NUMBER
-from brokerdemo.testing.harness.programs.program import STOP_WITHIN_S, STOPPED, Program, client_access, client_variables
+from brokerdemo.testing.harness.programs.program import STOP_WITHIN_S, STOPPED, Program, client_access
 from brokerdemo.testing.harness.programs.rejections import RejectionWatch
 from brokerdemo.testing.harness.programs.run_variables import RunVariables
 from brokerdemo.testing.harness.programs.service_runner import ServiceRunner, Workspace
@@ -96,8 +96,6 @@ class Deployment:
     # --- processes
 
     def _access(self, *, is_under_test: bool = False) -> tuple[str, dict[str, str]]:
-        if self.options.cluster.lacks(FILES):
-            return self.cluster.bootstrap, client_variables(self.cluster.secure_settings)
         return client_access(self.cluster, is_under_test=is_under_test)
 
     async def start(self) -> None:

@@ -108,3 +108,22 @@ def test_by_default_only_the_tests_own_changes_are_made_and_undone(brokers, proj
     assert "restored log.retention.ms of the tests' own topics" in out
     assert {topic["name"] for topic in brokers.view().status["topics"]} == {"payments", "refunds"}
     assert trio.run(brokers.aio.config.get, "topic:payments") == {"retention.bytes": "9000000"}
+
+
+CERTIFIES = """
+import pytest
+
+def test_certify(certify):
+    with pytest.raises(pytest.fail.Exception, match="code 1"):
+        certify("false", reads="orders", writes="invoices", faults="rolling_restart")
+"""
+
+
+@pytest.mark.processes
+@pytest.mark.brokers(n=3, session_timeout="8s", topics={})
+def test_the_fixture_certify_starts_its_program_there(brokers, project):
+    (project / "pyproject.toml").write_text("")
+    (project / "test_shop.py").write_text(CERTIFIES)
+    commands = [f"--brokers-{name}=true {{broker}}" for name in ("kill", "stop", "restart")]
+    code, out = run(project, *PLAIN, "-rs", f"--brokers-bootstrap={brokers.bootstrap}", *commands)
+    assert (code, "1 passed" in out) == (0, True), out

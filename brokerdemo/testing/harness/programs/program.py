@@ -17,6 +17,7 @@ import trio
 lazy import psutil
 
 from brokerdemo.cluster import state_dir
+from brokerdemo.cluster.external.requirements import FILES
 from brokerdemo.cluster.processes import security_files
 from brokerdemo.cluster.processes.host import group_members, is_zombie
 from brokerdemo.common.errors import ClusterError, Code
@@ -174,6 +175,8 @@ def client_access(cluster: ClusterObserver, *, is_under_test: bool = False) -> t
     it is to use TLS or SASL.
     """
     settings = cluster.secure_settings
+    if cluster._lacks(FILES):  # an external cluster has neither a name nor client files here
+        return cluster.bootstrap, client_variables(settings)
     if is_under_test and cluster.listeners and "security.protocol" not in settings:
         settings = {"bootstrap.servers": next(iter(cluster.listeners.values()))}
     environment = client_variables(settings)

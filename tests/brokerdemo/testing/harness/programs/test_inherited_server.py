@@ -13,7 +13,9 @@ from brokerdemo.testing.harness.programs.program import client_access
 
 os.environ["COORDINATION_CONNECT"] = "set-by-the-test:2181"
 settings, place = {"bootstrap.servers": "a:1"}, SimpleNamespace(name="default")
-_, given = client_access(SimpleNamespace(secure_settings=settings, listeners={}, place=place, zookeeper="ours:2181"))
+cluster = SimpleNamespace(secure_settings=settings, listeners={}, place=place, zookeeper="ours:2181")
+cluster._lacks = lambda _need: False
+_, given = client_access(cluster)
 print(*map((os.environ | given).get, ["ZOOKEEPER_CONNECT", "COORDINATION_CONNECT"]))
 """
 
