@@ -195,7 +195,12 @@ def test_a_coordinator_keeps_offsets_and_open_transactions(brokers, internal, st
     topics = Topics(brokers, REPLICAS)
     topics.fill()
     committed = ConsumerGroupTopicPartitions("shop", [TopicPartition("leader", 0, 7)])
-    ask_admin(brokers.bootstrap, lambda admin: admin.alter_consumer_group_offsets([committed]))
+
+    def commits():  # librdkafka reports NOT_COORDINATOR only as the error of a partition
+        result = ask_admin(brokers.bootstrap, lambda admin: admin.alter_consumer_group_offsets([committed]))["shop"]
+        return not result.topic_partitions[0].error
+
+    brokers.until(commits, "the commit", within=WITHIN)
     transactional = producer(brokers, **{"transactional.id": "shop"})
     transactional.init_transactions(PATIENCE_S)
     transactional.begin_transaction()
