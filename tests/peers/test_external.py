@@ -34,6 +34,7 @@ ONE_BROKER_DOWN = [
     "pause_leader_under_load",
     "pause_master",
 ]
+WITH_READERS = ["kill_consumer", "kill_group_coordinator", "restart_under_readers"]
 TWO_BROKERS_DOWN = ["fast_double_failover", "kill_two_brokers"]
 
 STOCK_CLIENT = """
@@ -201,7 +202,7 @@ class Staging:
         (self.directory / "test_it.py").write_text(source)
         flags = [f"--brokers-{option}={value}" for option, value in self.options.items()]
         flags += ["--brokers-dedicated"] * self._is_dedicated
-        done = self._python("pytest", "-s", "test_it.py", *flags)
+        done = self._python("pytest", "-s", "-rs", "test_it.py", *flags)
         print(done.stdout)
         assert done.returncode == 0
         assert "skipped" not in done.stdout.splitlines()[-1]
@@ -258,6 +259,10 @@ class TestBrokersThatAreControllers:
         assert any(row["metric"].endswith("_ms") and row["value"] > 1000 for row in result["thresholds"])
         assert any("offline: scratch" in warning for warning in result["warnings"])
 
+    @pytest.mark.parametrize("name", WITH_READERS)
+    def test_shipped_scenario_with_readers(self, combined, name):
+        assert combined.passes(name)["metrics"]["caught_up_ms"]["n"] >= 1
+
     @pytest.mark.parametrize("returns_early", [False, True])
     def test_rolling_restart(self, combined, returns_early):
         restart = combined.options["restart"]
@@ -287,7 +292,7 @@ class TestBrokersThatAreControllers:
         admin_commands_work_at_each_broker(combined)
 
     def test_the_other_scenarios_are_refused(self, combined):
-        allowed = {*ONE_BROKER_DOWN, "rolling_restart", "soak"}
+        allowed = {*ONE_BROKER_DOWN, *WITH_READERS, "rolling_restart", "soak", "outages"}
         others = {path.stem for path in (ROOT / "scenarios").glob("*.py")} - allowed
         assert [name for name in sorted(others) if not combined.refuses(name)] == []
 

@@ -31,7 +31,9 @@ CLUSTER = {
     "session_timeout": "8s",
     "tls": True,
     "sasl": 'shop:a=b "c\\+%',
-    "settings": {"oauth.token.lifetime": "6s", "ssl.client.auth": "required"},
+    # librdkafka gets a new token after 80% of the lifetime, but up to a second late, and re-authenticates after 90%.
+    # With the old token it would do that again within a second, which brokers refuse.
+    "settings": {"oauth.token.lifetime": "15s", "ssl.client.auth": "required"},
 }
 pytestmark = pytest.mark.peers
 
