@@ -2,6 +2,7 @@
 
 import inspect
 import os
+import shutil
 import signal
 import sys
 import time
@@ -13,7 +14,6 @@ from confluent_kafka import Consumer, Producer
 from brokerdemo.broker.settings.definitions import STANDARD_AUTHORIZER
 from brokerdemo.testing.harness.fixtures.synchronous_cluster import Brokers
 from brokerdemo.testing.harness.programs.service import Service
-from tests.brokerdemo.scenario.test_alerts import RULES, needs_prometheus
 
 pytestmark = pytest.mark.brokers(n=3, session_timeout="8s", topics={}, settings={"min.insync.replicas": "2"})
 
@@ -175,12 +175,12 @@ def test_the_methods_for_users_and_credentials_work_beside_a_service(spy):
     assert called(spy) == OF_USERS | OF_CREDENTIALS
 
 
-@needs_prometheus
+@pytest.mark.skipif(not shutil.which("prometheus"), reason="Prometheus is not installed")
 @pytest.mark.long
 @pytest.mark.brokers(n=2, session_timeout="8s", topics={}, metrics=True)
 def test_the_methods_for_alerts_work_beside_a_service(brokers, spy, tmp_path):
-    (tmp_path / "rules.yaml").write_text(RULES)
-    with spy.prometheus(tmp_path / "rules.yaml", labels={"env": "prod"}, scrape_interval="1s"):
+    (tmp_path / "rules.yaml").write_text("groups: [{name: mine, rules: [{alert: Down, expr: up == 0, for: 1s}]}]")
+    with spy.prometheus(tmp_path / "rules.yaml", scrape_interval="1s"):
         killed = brokers.kill(1)
         assert spy.alerted("Down", killed).name == "Down"
         assert [alert.name for alert in spy.alerts(killed).fired] == ["Down"]
